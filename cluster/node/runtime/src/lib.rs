@@ -66,4 +66,5 @@ pub use image::{
 pub use spec::*;
 pub use status::*;
 pub use sys::interrupt_thread;
+pub use trash::Trash;
 pub use tree::{remove_tree, tree_usage};

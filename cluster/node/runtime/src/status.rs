@@ -154,6 +154,16 @@ pub struct Stats {
     pub pids: u64,
 }
 
+/// Parts of the [`Counters`] that a caller needs. Each includes the earlier ones, and costs more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Detail {
+    /// [`Counters::stats`].
+    Usage,
+    /// Memory limit, swap and stalls.
+    Summary,
+    All,
+}
+
 /// All cgroup counters of a container or a pod. Those that the kernel does not provide are 0 or `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counters {

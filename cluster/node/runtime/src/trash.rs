@@ -21,19 +21,20 @@ pub struct Trash {
     added: AtomicUsize,
     /// Serializes deletions: a directory that another task is still deleting occupies disk space.
     deleting: Mutex<()>,
+    tasks: tokio::runtime::Handle,
 }
 
 impl Trash {
     /// Continues the deletions of an earlier agent. The directory must exist. Must be called within a tokio
     /// runtime.
-    pub fn open(root: &Path) -> Arc<Trash> {
-        let trash =
-            Arc::new(Trash { dir: root.join(DIR), added: AtomicUsize::new(0), deleting: Mutex::new(()) });
+    pub(crate) fn open(dir: PathBuf) -> Arc<Trash> {
+        let tasks = tokio::runtime::Handle::current();
+        let trash = Arc::new(Trash { dir, added: AtomicUsize::new(0), deleting: Mutex::new(()), tasks });
         trash.empty_in_background();
         trash
     }
 
-    /// Moves a directory tree here; succeeds if it does not exist. Must be called within a tokio runtime.
+    /// Moves a directory tree here; succeeds if it does not exist.
     pub fn add(self: &Arc<Self>, path: &Path) -> Result<(), RuntimeError> {
         let name = hex::encode(rand::random::<[u8; 16]>());
         match std::fs::rename(path, self.dir.join(name)) {
@@ -58,7 +59,7 @@ impl Trash {
     fn empty_in_background(self: &Arc<Self>) {
         if self.added.fetch_add(1, Ordering::SeqCst) == 0 {
             let trash = self.clone();
-            tokio::task::spawn_blocking(move || trash.empty_until_no_more_are_added());
+            self.tasks.spawn_blocking(move || trash.empty_until_no_more_are_added());
         }
     }
 

@@ -1,6 +1,6 @@
 //! Disk usage of pods: root file systems, logs, volumes, and the files that the agent created for them.
 //!
-//! The kernel does not track usage by directory, so that directory trees are walked, one at a time and only on request.
+//! The kernel does not track usage by directory, so that directory trees are walked, one at a time.
 //! Results are cached for a multiple of the time that the walk took, which limits the CPU share of walking.
 
 use std::collections::{BTreeMap, HashMap};
@@ -20,9 +20,7 @@ use crate::volumes::Layout;
 
 /// Results are reused for this many times the duration of the walk.
 const REUSE_FACTOR: u32 = 50;
-/// Time after which unused results are dropped.
-const DROP_AFTER: Duration = Duration::from_secs(600);
-const EMPTY_DIRS: &str = "volumes/kubernetes.io~empty-dir";
+const SLOW_WALK: Duration = Duration::from_millis(100);
 /// Files of the agent that containers can write to, see `container_spec`. The last has their termination messages.
 const WRITABLE: [&str; 4] = ["etc-hosts", "resolv.conf", "hostname", "containers"];
 
@@ -92,10 +90,26 @@ impl DiskUsageProvider {
         }
         let at = Instant::now();
         let disk = self.measure(view).await;
-        let mut latest = self.latest.lock();
-        latest.retain(|_, m| m.at.elapsed() < DROP_AFTER);
-        latest.insert(uid.to_owned(), Measurement { disk: disk.clone(), at, took: at.elapsed() });
+        self.latest.lock().insert(uid.to_owned(), Measurement { disk: disk.clone(), at, took: at.elapsed() });
         disk
+    }
+
+    /// Like [`Self::usage`] for metrics: the slow walks of all pods together take about 2 % of a core.
+    pub async fn usage_at_low_cost(&self, view: &PodView) -> PodDisk {
+        let slow_walks = {
+            let latest = self.latest.lock();
+            let slow = |m: &Measurement| Some(m.took).filter(|took| *took >= SLOW_WALK);
+            latest
+                .get(view.state.uid())
+                .and_then(slow)
+                .map(|_| latest.values().filter_map(slow).sum::<Duration>())
+        };
+        self.usage(view, slow_walks.unwrap_or_default() * REUSE_FACTOR).await
+    }
+
+    /// Drops the results of all pods except those that `exists` selects by their uid.
+    pub fn retain(&self, exists: impl Fn(&str) -> bool) {
+        self.latest.lock().retain(|uid, _| exists(uid));
     }
 
     fn recent(&self, uid: &str, max_age: Duration) -> Option<PodDisk> {
@@ -121,6 +135,7 @@ impl DiskUsageProvider {
         }
         let logs = container_spec::log_dir(&self.log_dir, &view.state.pod);
         let pod_dir = self.layout.pod(spec::uid(&view.state.pod));
+        let empty_dirs = self.layout.empty_dirs(spec::uid(&view.state.pod));
         let volumes = spec::spec(&view.state.pod).volumes.iter().flatten();
         let in_memory = volumes.filter(|v| {
             v.empty_dir.as_ref().and_then(|e| e.medium.as_deref()).is_some_and(|medium| !medium.is_empty())
@@ -131,7 +146,7 @@ impl DiskUsageProvider {
             for (name, container) in &mut disk.containers {
                 container.logs = tree_usage(&logs.join(name));
             }
-            for entry in fs::read_dir(pod_dir.join(EMPTY_DIRS)).into_iter().flatten().flatten() {
+            for entry in fs::read_dir(empty_dirs).into_iter().flatten().flatten() {
                 let name = entry.file_name().to_string_lossy().into_owned();
                 let list =
                     if in_memory.contains(&name) { &mut disk.memory_volumes } else { &mut disk.volumes };

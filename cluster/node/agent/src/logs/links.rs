@@ -42,20 +42,28 @@ impl LogLinks {
         }
     }
 
+    /// Removes the link to the log of a container.
+    pub fn remove(&self, container: &ContainerStatus) -> io::Result<()> {
+        self.0.iter().try_for_each(|dir| remove_link(&dir.join(file_name(container))))
+    }
+
     /// Removes links to logs that no longer exist.
     pub fn remove_dead(&self) -> io::Result<()> {
         let Some(dir) = &self.0 else { return Ok(()) };
         for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
             if path.is_symlink() && !path.exists() {
-                match std::fs::remove_file(&path) {
-                    // Another pod's removal was faster.
-                    Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-                    _ => {}
-                }
+                remove_link(&path)?;
             }
         }
         Ok(())
+    }
+}
+
+fn remove_link(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+        _ => Ok(()),
     }
 }
 

@@ -262,9 +262,8 @@ impl PodManager {
         let containers = spec::all_containers(&pod);
         let observed: Vec<Observed> = self
             .runtime
-            .containers()
+            .containers_of(uid)
             .iter()
-            .filter(|c| c.sandbox_id == uid)
             .map(|c| {
                 let container = containers.iter().find(|(_, own)| own.name == c.name).map(|(_, own)| own);
                 let image = self

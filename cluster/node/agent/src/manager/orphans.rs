@@ -102,9 +102,9 @@ impl OrphanCleanup {
         let running: Vec<_> = self
             .pods
             .runtime
-            .containers()
+            .containers_of(&sandbox.id)
             .into_iter()
-            .filter(|c| c.sandbox_id == sandbox.id && c.state == ContainerState::Running)
+            .filter(|c| c.state == ContainerState::Running)
             .collect();
         let stops = running.iter().map(|container| {
             let signal =

@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rules::fencing::{must_run_once, stop_duration};
-use runtime::{ContainerState, Runtime};
+use runtime::Runtime;
 
 use crate::fencer::{Hold, Holds};
 use crate::pod::input::Input;
@@ -62,11 +62,9 @@ pub fn namesake_runs(runtime: &Runtime, pod: &Pod) -> bool {
     if spec::is_static(pod) || !must_run_once(pod, |_| None) {
         return false;
     }
-    let mut sandboxes = runtime.sandboxes();
-    sandboxes.retain(|sandbox| sandbox.namespace == spec::namespace(pod) && sandbox.name == spec::name(pod));
-    let mut running = runtime.containers();
-    running.retain(|c| c.state == ContainerState::Running && sandboxes.iter().any(|s| s.id == c.sandbox_id));
-    !running.is_empty() && running.iter().all(|container| container.sandbox_id != spec::uid(pod))
+    let mut running = runtime.sandboxes_named(spec::namespace(pod), spec::name(pod));
+    running.retain(|id| runtime.is_sandbox_busy(id));
+    !running.is_empty() && running.iter().all(|id| id != spec::uid(pod))
 }
 
 /// Location of the pod for which a held one waits.

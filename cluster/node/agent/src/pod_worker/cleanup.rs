@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use network::PodNetwork;
-use runtime::Runtime;
+use runtime::{Runtime, Trash};
 
 use crate::common::blocking;
 use crate::common::metrics::Metrics;
@@ -22,6 +22,7 @@ pub struct PodCleanup {
     pub iscsi: Arc<Iscsi>,
     pub devices: Arc<DeviceManager>,
     pub layout: Layout,
+    pub trash: Arc<Trash>,
     pub metrics: Metrics,
     pub log_links: LogLinks,
     pub retained_logs: RetainedLogs,
@@ -36,8 +37,11 @@ impl PodCleanup {
         self.release(uid).await?;
         let layout = self.layout.clone();
         let uid = uid.to_owned();
+        let trash = self.trash.clone();
+        let remove =
+            move || layout.discard_empty_dirs(&uid, &trash).and_then(|()| layout.remove_volumes(&uid));
         // The last unmount of a file system waits for its storage.
-        blocking::run_apart(move || layout.remove_volumes(&uid)).await.flatten().map_err(|e| e.to_string())
+        blocking::run_apart(remove).await.flatten().map_err(|e| e.to_string())
     }
 
     /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the others.
@@ -54,7 +58,7 @@ impl PodCleanup {
     pub async fn remove_container(&self, id: &str) -> Result<(), String> {
         let status = self.runtime.container(id);
         let message = status.as_ref().map(|c| self.layout.termination_log(&c.sandbox_id, &c.name, c.attempt));
-        let log_path = status.map(|c| c.log_path);
+        let log_path = status.as_ref().map(|c| c.log_path.clone());
         self.runtime.remove_container(id).await.map_err(|e| e.to_string())?;
         let links = self.log_links.clone();
         let history = self.retained_logs.clone();
@@ -67,7 +71,7 @@ impl PodCleanup {
             }
             match message.map(std::fs::remove_file) {
                 Some(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-                _ => links.remove_dead(),
+                _ => status.iter().try_for_each(|container| links.remove(container)),
             }
         })
         .await
@@ -75,6 +79,7 @@ impl PodCleanup {
 
     /// Removes everything that remains after [`Self::remove_sandbox`]: containers, directory and logs.
     pub async fn purge(&self, uid: &str, log_dir: &Path) {
+        let containers = self.runtime.containers_of(uid);
         if let Err(error) = self.runtime.remove_sandbox(uid).await {
             tracing::warn!(uid, %error, "sandbox not removed");
         }
@@ -87,8 +92,8 @@ impl PodCleanup {
             history.retain(&log_dir, |_| true);
             // The logs first: those of pods without a directory are never removed.
             logs::files::remove_pod(&log_dir)?;
-            layout.remove_pod(&id)?;
-            links.remove_dead()
+            containers.iter().try_for_each(|container| links.remove(container))?;
+            layout.remove_pod(&id)
         });
         if let Err(error) = removed.await {
             tracing::warn!(uid, %error, "pod directory or logs not removed");

@@ -26,7 +26,6 @@ use crate::config::{AgentConfig, AgentError};
 use crate::contact::ContactRecord;
 use crate::contact::caches::{follow_pods, follow_services};
 use crate::contact::offline::OfflineCopies;
-use crate::containers::disk_usage::DiskUsageProvider;
 use crate::devices::{CHECKPOINT_FILE, DeviceManager};
 use crate::extension::{Handles, Started};
 use crate::fencer::{Fencer, FencerConfig, LocalHost, WitnessService};
@@ -48,11 +47,12 @@ use crate::resources::allocation::{self, AllocationRequest, Amount};
 use crate::resources::cgroups::CgroupManager;
 use crate::resources::pressure::{EvictionManager, Pressures, disk_reserve};
 use crate::server::cri::CriServer;
-use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, UsageSeries};
+use crate::server::{
+    self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, StorageUsage, UsageSeries,
+};
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::persistent::csi::Csi;
 use crate::volumes::persistent::iscsi::Iscsi;
-use crate::volumes::stats::VolumeStatsProvider;
 use crate::volumes::{CertificateRequests, KeptVolumes, Layout, VolumeManager};
 use directories::{prepare_dirs, prepare_logs};
 
@@ -97,7 +97,7 @@ struct Agent {
     csi: Arc<Csi>,
     iscsi: Arc<Iscsi>,
     devices: Arc<DeviceManager>,
-    disk_usage: Arc<DiskUsageProvider>,
+    storage: Arc<StorageUsage>,
     record: Arc<ContactRecord>,
     log_links: LogLinks,
     retained_logs: RetainedLogs,
@@ -140,14 +140,13 @@ impl Agent {
             &cfg.registry,
         )?;
         let node = watch::Sender::new(None);
-        let csi = Csi::new(&layout, &client, &recorder, &cfg.node_name, node.subscribe());
+        let csi = Arc::new(Csi::new(&layout, &client, &recorder, &cfg.node_name, node.subscribe()));
         let iscsi = Iscsi::open(&layout, &cfg.iscsi, &client, &cfg.node_name, csi.in_use.clone())
             .map_err(|source| AgentError::File { path: layout.pods(), source })?;
         let workers = PodWorkers::default();
         let record = Arc::<ContactRecord>::default();
         let offline = OfflineCopies::open(layout.offline(), cfg.start_pods_offline, record.clone())
             .map_err(|source| AgentError::File { path: layout.offline(), source })?;
-        let disk_usage = DiskUsageProvider::new(runtime.clone(), layout.clone(), cfg.log_dir.clone());
         let agent = Agent {
             metrics: Metrics::register(&cfg.registry)?,
             kept_volumes: KeptVolumes::new(&layout, cfg.volume_retention, &cfg.registry)?
@@ -159,7 +158,7 @@ impl Agent {
             ),
             offline,
             services: follow_services(&client, &cfg.data_dir),
-            disk_usage: Arc::new(disk_usage),
+            storage: Arc::new(StorageUsage::new(&runtime, &csi, &layout, &cfg.log_dir)),
             log_links,
             retained_logs: RetainedLogs::new(
                 cfg.node_name.clone(),
@@ -171,7 +170,7 @@ impl Agent {
             record,
             resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, cfg.reserved(), &cfg.eviction),
             images: Arc::new(images),
-            csi: Arc::new(csi),
+            csi,
             iscsi: Arc::new(iscsi),
             devices: DeviceManager::open(&cfg.data_dir, &cfg.cdi_dirs, &client, node.subscribe())
                 .map_err(|source| AgentError::File { path: cfg.data_dir.join(CHECKPOINT_FILE), source })?,
@@ -259,6 +258,7 @@ impl Agent {
             part("devices", self.devices.run(self.workers.clone(), &cfg.node_name)),
             part("retained logs", self.retained_logs.run(archive, &cfg.data_dir, archived_until)),
             part("usage series", self.usage_series.run(&self.runtime, &self.workers)),
+            part("storage usage", self.storage.run(&self.workers)),
             part("CRI socket", self.cri_server().run()),
             part("server", serving),
         ]);
@@ -314,7 +314,7 @@ impl Agent {
             runtime,
             network,
             workers,
-            disk_usage: self.disk_usage.clone(),
+            storage: self.storage.clone(),
             data_dir: self.cfg.data_dir.clone(),
             shared_dir: self.cfg.cri_socket_dir.clone(),
         }
@@ -341,15 +341,13 @@ impl Agent {
     }
 
     fn server(&self, added_routes: axum::Router) -> Server {
-        let volumes = VolumeStatsProvider::new(self.csi.clone(), self.layout.clone());
         Server {
             workers: self.workers.clone(),
             runtime: self.runtime.clone(),
             stats: StatsProvider {
                 runtime: self.runtime.clone(),
                 workers: self.workers.clone(),
-                disk_usage: self.disk_usage.clone(),
-                volumes,
+                storage: self.storage.clone(),
                 cpu_rates: CpuRates::default(),
                 series: self.usage_series.clone(),
                 node_name: self.cfg.node_name.clone(),
@@ -460,7 +458,8 @@ impl Agent {
             runtime: self.runtime.clone(),
             workers: self.workers.clone(),
             images: self.images.clone(),
-            disk_usage: self.disk_usage.clone(),
+            disk_usage: self.storage.disks.clone(),
+            log_links: self.log_links.clone(),
             data_dir: self.cfg.data_dir.clone(),
             retained_logs: self.retained_logs.clone(),
             events: self.events.clone(),
@@ -478,6 +477,7 @@ impl Agent {
             csi: self.csi.clone(),
             iscsi: self.iscsi.clone(),
             layout: self.layout.clone(),
+            trash: self.runtime.open_trash(self.layout.trash()),
             metrics: self.metrics.clone(),
             log_links: self.log_links.clone(),
             retained_logs: self.retained_logs.clone(),

@@ -58,7 +58,7 @@ pub async fn metrics(server: &Server) -> Response<Body> {
     own.sample("kubelet_node_name", &[("node", server.stats.node_name.as_str())], 1.0, None);
     let mut out = own.finish();
     out.extend(stats::process());
-    out.extend(stats::volumes(&server.stats).await);
+    out.extend(stats::volumes(&server.stats));
     match TextEncoder::new().encode(&server.registry.gather(), &mut out) {
         Ok(()) => response::metrics(out),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),

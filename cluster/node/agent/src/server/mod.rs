@@ -50,7 +50,7 @@ use limits::Limits;
 pub use log_search::LogSearch;
 pub use network_routes::NetworkServer;
 pub use relay::Relay;
-pub use stats::{CpuRates, DISK_AGE, StatsProvider, UsageSeries};
+pub use stats::{CpuRates, StatsProvider, StorageUsage, UsageSeries};
 
 /// Components that the request handlers use.
 pub struct Server {

@@ -33,7 +33,7 @@ pub fn router(server: Arc<Server>) -> Router {
         .route("/runningpods", get(async |server: Agent| info::running_pods(&server)))
         .route("/metrics", get(async |server: Agent| info::metrics(&server).await))
         .route("/metrics/resource", get(async |server: Agent| metrics(stats::resource(&server.stats))))
-        .route("/metrics/cadvisor", get(async |server: Agent| metrics(stats::cadvisor(&server.stats).await)))
+        .route("/metrics/cadvisor", get(async |server: Agent| metrics(stats::cadvisor(&server.stats))))
         .route("/metrics/probes", get(async |server: Agent| info::probes(&server)))
         .route("/stats/summary", get(summary).post(summary))
         .route("/stats/history", get(usage_series))
@@ -64,7 +64,7 @@ pub fn router(server: Arc<Server>) -> Router {
 
 async fn summary(server: Agent, uri: Uri) -> Response {
     let cpu_and_memory_only = Query::of(&uri).get("only_cpu_and_memory") == Some("true");
-    json(&stats::summary(&server.stats, cpu_and_memory_only).await)
+    json(&stats::summary(&server.stats, cpu_and_memory_only))
 }
 
 /// Returns the usage of the pod in the query, or else of the node.

@@ -21,8 +21,9 @@ const KUBELET_DIR: &str = "/var/lib/kubelet";
 const SHARED: &str = "shared:";
 const SLAVE: &str = "master:";
 
-/// Starts with a dot, unlike any uid beside it.
+/// These start with a dot, unlike any uid beside them.
 const OBJECT_COPIES: &str = ".objects";
+const TRASH: &str = ".removed";
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// Paths of the agent's files for pods.
@@ -66,6 +67,9 @@ impl Layout {
             share(&dir)?;
         }
         create_private_dir(&self.memory())?;
+        // On a full disk, volumes are deleted in place.
+        create_private_dir(&self.trash())
+            .or_else(|e| if runtime::is_disk_full(&e) { Ok(()) } else { Err(e) })?;
         self.host_path_map.prepare_root()?;
         create_private_dir(&self.local_volumes())?;
         if is_mounted(&self.memory())? { Ok(()) } else { mount(&self.memory(), "tmpfs", "mode=0750") }
@@ -160,6 +164,16 @@ impl Layout {
         self.pods().join(LOST_AND_FOUND)
     }
 
+    /// Volumes that are being deleted. Beside the pods, like [`Self::lost_and_found`].
+    pub fn trash(&self) -> PathBuf {
+        self.pods().join(TRASH)
+    }
+
+    /// Directory of a pod's `emptyDir` volumes.
+    pub fn empty_dirs(&self, uid: &str) -> PathBuf {
+        self.pod(uid).join("volumes/kubernetes.io~empty-dir")
+    }
+
     /// Links to the local volumes that a pod uses.
     pub fn local_links(&self, uid: &str) -> PathBuf {
         self.pod(uid).join("volumes/kubernetes.io~local-volume")
@@ -222,7 +236,7 @@ impl Layout {
     /// Directory of a volume whose content the agent creates; `None` for other kinds.
     pub fn volume(&self, uid: &str, volume: &Volume) -> Option<PathBuf> {
         let (base, kind) = if volume.empty_dir.is_some() {
-            (self.pod(uid), "kubernetes.io~empty-dir")
+            return Some(self.empty_dirs(uid).join(&volume.name));
         } else if volume.config_map.is_some() {
             (self.pod(uid), "kubernetes.io~configmap")
         } else if volume.secret.is_some() {
@@ -252,7 +266,7 @@ impl Layout {
                 uids.push(entry?.file_name().to_string_lossy().into_owned());
             }
         }
-        uids.retain(|name| name != OBJECT_COPIES && name != LOST_AND_FOUND);
+        uids.retain(|name| ![OBJECT_COPIES, TRASH, LOST_AND_FOUND].contains(&name.as_str()));
         uids.sort();
         uids.dedup();
         Ok(uids)
@@ -326,7 +340,11 @@ fn nearest_mount(mounts: &[mount_table::Mount], path: &Path, tags: &[&str]) -> O
 
 /// Returns the mount points at or below `dir`, deepest first.
 pub fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    Ok(points_below(mount_table::read(mount_table::SELF)?, &real(dir)?))
+    match dir.canonicalize() {
+        // The table grows with the number of pods.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        real => Ok(points_below(mount_table::read(mount_table::SELF)?, &real?)),
+    }
 }
 
 /// Returns the mount point of the file system that contains `path`.
@@ -352,9 +370,15 @@ fn points_below(mounts: Vec<mount_table::Mount>, dir: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Unmounts everything at or below `dir`. Fails if something is still mounted then.
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
-    for mount in mounts_below(dir)? {
-        rustix::mount::unmount(&mount, UnmountFlags::DETACH)?;
+    let mounts = mounts_below(dir)?;
+    mounts.iter().try_for_each(|mount| rustix::mount::unmount(mount, UnmountFlags::DETACH))?;
+    if !mounts.is_empty()
+        && let Some(mount) = mounts_below(dir)?.first()
+    {
+        let message = format!("{} is still mounted", mount.display());
+        return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
     }
     Ok(())
 }

@@ -1,9 +1,10 @@
 //! Removal of a pod's directories, after everything in them was unmounted.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
-use super::layout::{Layout, create_private_dir, mounts_below, unmount_below};
+use super::layout::{Layout, create_private_dir, unmount_below};
 use super::persistent::{csi, iscsi};
 
 impl Layout {
@@ -11,6 +12,12 @@ impl Layout {
     pub fn remove_pod(&self, uid: &str) -> io::Result<()> {
         self.remove_volumes(uid)?;
         remove_unmounted(&self.pod(uid))
+    }
+
+    /// Moves a finished pod's `emptyDir` volumes to the trash, because they may have millions of files. Blocking.
+    pub fn discard_empty_dirs(&self, uid: &str, trash: &Arc<runtime::Trash>) -> io::Result<()> {
+        unmount_below(&self.empty_dirs(uid))?;
+        trash.add(&self.empty_dirs(uid)).map_err(io::Error::other)
     }
 
     /// Removes a finished pod's volumes, but keeps what its logs and status need. Fails like [`Layout::remove_pod`].
@@ -74,9 +81,5 @@ fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// user data.
 fn remove_unmounted(dir: &Path) -> io::Result<()> {
     unmount_below(dir)?;
-    if let Some(mount) = mounts_below(dir)?.first() {
-        let message = format!("{} is still mounted", mount.display());
-        return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
-    }
     runtime::remove_tree(dir)
 }

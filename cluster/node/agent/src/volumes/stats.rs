@@ -5,16 +5,15 @@
 //! the API are counted here, `emptyDir` volumes with the rest of a pod's disk usage (see `disk_usage`). As in Kubernetes,
 //! hostPath volumes are not reported.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use parking_lot::Mutex;
 use rules::volumes::claim_of;
 use runtime::tree_usage;
 use rustix::fs::statvfs;
@@ -26,9 +25,7 @@ use crate::common::blocking;
 use crate::common::keyed_lock::KeyedLock;
 use crate::pod::spec;
 
-/// Time for which a result is reused.
-const MAX_AGE: Duration = Duration::from_secs(60);
-/// Time for which a request waits for the file systems of a pod.
+/// Time for which a measurement waits for the file systems of a pod.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,34 +37,21 @@ pub struct VolumeStats {
     pub usage: VolumeUsage,
 }
 
-/// Measures the usage of pod volumes. Results are cached by pod uid.
+/// Measures the usage of pod volumes.
 pub struct VolumeStatsProvider {
     csi: Arc<Csi>,
     layout: Layout,
-    latest: Mutex<HashMap<String, (Instant, Vec<VolumeStats>)>>,
     /// Locks by pod uid, held while its file systems are queried: a server that hangs takes one thread for each pod.
     measuring: KeyedLock,
 }
 
 impl VolumeStatsProvider {
     pub fn new(csi: Arc<Csi>, layout: Layout) -> Self {
-        VolumeStatsProvider { csi, layout, latest: Mutex::default(), measuring: KeyedLock::default() }
+        VolumeStatsProvider { csi, layout, measuring: KeyedLock::default() }
     }
 
     /// Usage of the volumes of `pod`.
-    pub async fn stats(&self, pod: &Pod) -> Vec<VolumeStats> {
-        let uid = spec::uid(pod);
-        if let Some((_, known)) = self.latest.lock().get(uid).filter(|(at, _)| at.elapsed() < MAX_AGE) {
-            return known.clone();
-        }
-        let found = self.measure(pod).await;
-        let mut latest = self.latest.lock();
-        latest.retain(|_, (at, _)| at.elapsed() < MAX_AGE);
-        latest.insert(uid.to_owned(), (Instant::now(), found.clone()));
-        found
-    }
-
-    async fn measure(&self, pod: &Pod) -> Vec<VolumeStats> {
+    pub async fn measure(&self, pod: &Pod) -> Vec<VolumeStats> {
         let of_drivers = self.csi.usage(spec::uid(pod)).await;
         let layout = self.layout.clone();
         let pod = pod.clone();

@@ -167,8 +167,8 @@ async fn lost_mounts_are_restored_before_a_container_restarts() {
     let pod = has_all_starts(&node, "p", 0).await;
     let point = node.dir.join("agent/pods/uid-p/volumes/kubernetes.io~nfs/v");
     let memory = node.dir.join("agent/memory");
-    let (_, metrics) = ask(&node, "GET", "/metrics", true).await;
-    assert!(metrics.contains(r#"kubelet_volume_stats_used_bytes{namespace="ns",persistentvolumeclaim="p"}"#));
+    let series = r#"kubelet_volume_stats_used_bytes{namespace="ns",persistentvolumeclaim="p"}"#;
+    crate::serving::get_with(&node, "/metrics", series).await;
 
     unmount(&point);
     unmount(&memory);

@@ -132,7 +132,8 @@ async fn the_process_limit_of_a_pod_survives_a_resize() {
     let path = node.bind("p", json!({"containers": [main]}));
     let mut pod = node.ready(&path).await;
     let limits = || {
-        let counters = node.runtime.as_ref().unwrap().sandbox_counters("uid-p").unwrap();
+        let counters =
+            node.runtime.as_ref().unwrap().sandbox_counters("uid-p", runtime::Detail::All).unwrap();
         (counters.pids_limit, counters.memory_limit)
     };
     assert_eq!(limits(), (Some(50), Some(64 << 20)));

@@ -54,6 +54,14 @@ async fn get(node: &Node, path: &str, with_certificate: bool) -> (u16, String) {
     ask(node, "GET", path, with_certificate).await
 }
 
+/// Returns the response to a GET as soon as it contains `part`, such as a value that is measured in the background.
+pub async fn get_with(node: &Node, path: &str, part: &str) -> String {
+    test_support::wait::until_async(part, async || {
+        test_support::wait::check(get(node, path, true).await.1, |text| text.contains(part))
+    })
+    .await
+}
+
 /// Same as [`get`], with another method.
 pub async fn ask(node: &Node, method: &str, path: &str, with_certificate: bool) -> (u16, String) {
     ask_with_body(node, method, path, with_certificate, "").await
@@ -157,8 +165,7 @@ async fn terminated_containers_are_counted() {
 
 /// Metrics and statistics that dashboards, autoscalers and `kubectl top` read.
 async fn numbers(node: &Node) {
-    let (status, summary) = get(node, "/stats/summary", true).await;
-    assert_eq!(status, 200);
+    let summary = get_with(node, "/stats/summary", "ephemeral-storage").await;
     let summary: Value = serde_json::from_str(&summary).unwrap();
     assert_eq!(summary["node"]["nodeName"], "n1");
     let pod = summary["pods"].as_array().unwrap().iter().find(|p| p["podRef"]["name"] == "p").unwrap();

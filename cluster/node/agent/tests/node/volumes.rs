@@ -139,9 +139,8 @@ async fn local_volumes_are_not_removed_while_in_use() {
     node.ready(&path).await;
     let (status, why) = ask(&node, "DELETE", PATH, true).await;
     assert!(status == 409 && why.contains("is in use by the pod"), "{status} {why}");
-    let (_, metrics) = ask(&node, "GET", "/metrics", true).await;
-    let label = r#"{namespace="ns",persistentvolumeclaim="c"}"#;
-    assert!(metrics.contains(&format!("kubelet_volume_stats_capacity_bytes{label}")), "{metrics}");
+    let series = r#"kubelet_volume_stats_capacity_bytes{namespace="ns",persistentvolumeclaim="c"}"#;
+    crate::serving::get_with(&node, "/metrics", series).await;
     let (_, summary) = ask(&node, "GET", "/stats/summary", true).await;
     let summary: Value = serde_json::from_str(&summary).unwrap();
     let volume = &summary["pods"][0]["volume"][0];

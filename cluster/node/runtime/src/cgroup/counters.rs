@@ -1,106 +1,176 @@
-//! Detailed metrics of a cgroup from cgroup v1 and v2, for monitoring.
+//! Reads the usage and the metrics of a cgroup, from cgroup v1 and v2.
 
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
-use super::stats::{entry, number, text};
-use super::{Group, Hierarchy, Level};
-use crate::status::{Counters, DeviceIo, Stall};
+use super::files::{Files, entry};
+use super::{Group, Hierarchy, Level, Mark, process_usage};
+use crate::status::{Counters, Detail, DeviceIo, Stall};
 
 /// The kernel reports "no limit" as the largest number of whole pages; values from here on are treated so.
 const NO_LIMIT: u64 = 1 << 62;
 
 impl Group<'_> {
-    /// Reads all counters; those that this machine does not have are 0.
-    pub fn counters(&self) -> Counters {
+    /// Reads the counters; those that this machine does not have are 0. Fails if the cgroup does not exist.
+    pub fn counters(&self, detail: Detail) -> io::Result<Counters> {
         let mut counters = Counters { cgroup: Path::new("/").join(&self.path), ..Counters::default() };
-        let dirs: Vec<(&Hierarchy, PathBuf)> = self.dirs().collect();
-        // When processes exit, their cgroup is first empty and then removed.
-        counters.stats = self.stats().unwrap_or_default();
-        for (hierarchy, dir) in &dirs {
+        let has_counters = |hierarchy: &Hierarchy| {
+            hierarchy.is_v2()
+                || ["cpuacct", "cpu", "memory", "pids"].iter().any(|name| hierarchy.has_v1(name))
+        };
+        let mut is_found = false;
+        for (hierarchy, dir) in self.dirs().filter(|(hierarchy, _)| has_counters(hierarchy)) {
+            let Some(files) = Files::open(&dir) else { continue };
+            is_found = true;
             if hierarchy.is_v2() {
-                read_v2(dir, self.level, &mut counters);
+                read_v2(&files, self.level, detail, &mut counters);
             } else {
-                read_v1(hierarchy, dir, &mut counters);
+                read_v1(hierarchy, &files, detail, &mut counters);
             }
         }
-        counters.oom_kills = self.oom_kills();
-        counters.processes = self.processes().len() as u64;
-        counters
+        if self.lacks_accounting() {
+            counters.stats = process_usage::read(&Mark::of_cgroup(&self.path).processes())?;
+        } else if !is_found {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        if detail == Detail::All {
+            counters.processes = self.members().len() as u64;
+        }
+        Ok(counters)
+    }
+
+    /// Returns its bytes of memory without the page cache; 0 without the memory controller.
+    pub fn memory_without_cache(&self) -> u64 {
+        let used = |files: Files| {
+            let table = files.text("memory.stat");
+            let without = |usage: &str, lists: [&str; 2]| {
+                files.number(usage).saturating_sub(lists.iter().map(|list| entry(&table, list)).sum())
+            };
+            let v2 = without("memory.current", ["active_file", "inactive_file"]);
+            v2.max(without("memory.usage_in_bytes", ["total_active_file", "total_inactive_file"]))
+        };
+        self.memory_files().map(used).max().unwrap_or(0)
+    }
+
+    /// Returns how many of its processes the OOM killer has killed.
+    pub fn oom_kills(&self) -> u64 {
+        let kills = |files: Files| {
+            entry(&files.text("memory.events"), "oom_kill")
+                .max(entry(&files.text("memory.oom_control"), "oom_kill"))
+        };
+        self.memory_files().map(kills).max().unwrap_or(0)
+    }
+
+    fn memory_files(&self) -> impl Iterator<Item = Files> + '_ {
+        let dirs = self.dirs().filter(|(hierarchy, _)| hierarchy.is_v2() || hierarchy.has_v1("memory"));
+        dirs.filter_map(|(_, dir)| Files::open(&dir))
     }
 }
 
-fn limit(path: &Path) -> Option<u64> {
-    text(path).trim().parse().ok().filter(|limit| *limit < NO_LIMIT)
+fn limit(files: &Files, name: &str) -> Option<u64> {
+    files.value(name).filter(|limit| *limit < NO_LIMIT)
 }
 
-fn read_v1(hierarchy: &Hierarchy, dir: &Path, c: &mut Counters) {
+fn read_v1(hierarchy: &Hierarchy, files: &Files, detail: Detail, c: &mut Counters) {
     if hierarchy.has_v1("cpuacct") {
-        c.cpu_user_ns = number(&dir.join("cpuacct.usage_user"));
-        c.cpu_system_ns = number(&dir.join("cpuacct.usage_sys"));
-    }
-    if hierarchy.has_v1("cpu") {
-        let table = text(&dir.join("cpu.stat"));
-        c.cpu_periods = entry(&table, "nr_periods");
-        c.cpu_throttled_periods = entry(&table, "nr_throttled");
-        c.cpu_throttled_ns = entry(&table, "throttled_time");
-        c.cpu_shares = number(&dir.join("cpu.shares"));
-        c.cpu_period_us = number(&dir.join("cpu.cfs_period_us"));
-        // -1 means no quota.
-        c.cpu_quota_us = text(&dir.join("cpu.cfs_quota_us")).trim().parse().ok();
+        c.stats.cpu_ns = files.number("cpuacct.usage");
     }
     if hierarchy.has_v1("memory") {
-        let table = text(&dir.join("memory.stat"));
+        let table = files.text("memory.stat");
         c.memory_cache = entry(&table, "total_cache");
         c.memory_mapped_file = entry(&table, "total_mapped_file");
         c.memory_swap = entry(&table, "total_swap");
         c.memory_active_file = entry(&table, "total_active_file");
         c.memory_inactive_file = entry(&table, "total_inactive_file");
-        c.memory_kernel = number(&dir.join("memory.kmem.usage_in_bytes"));
-        c.memory_max_usage = number(&dir.join("memory.max_usage_in_bytes"));
-        c.memory_failures = number(&dir.join("memory.failcnt"));
-        c.memory_limit = limit(&dir.join("memory.limit_in_bytes"));
+        c.stats.memory_usage = files.number("memory.usage_in_bytes");
+        c.stats.memory_working_set = c.stats.memory_usage.saturating_sub(c.memory_inactive_file);
+        c.stats.memory_rss = entry(&table, "total_rss");
+        c.stats.page_faults = entry(&table, "total_pgfault");
+        c.stats.major_page_faults = entry(&table, "total_pgmajfault");
+        if detail >= Detail::Summary {
+            c.memory_limit = limit(files, "memory.limit_in_bytes");
+        }
     }
     if hierarchy.has_v1("pids") {
-        c.pids_limit = limit(&dir.join("pids.max"));
+        c.stats.pids = files.number("pids.current");
+    }
+    if detail < Detail::All {
+        return;
+    }
+    if hierarchy.has_v1("cpuacct") {
+        c.cpu_user_ns = files.number("cpuacct.usage_user");
+        c.cpu_system_ns = files.number("cpuacct.usage_sys");
+    }
+    if hierarchy.has_v1("cpu") {
+        let table = files.text("cpu.stat");
+        c.cpu_periods = entry(&table, "nr_periods");
+        c.cpu_throttled_periods = entry(&table, "nr_throttled");
+        c.cpu_throttled_ns = entry(&table, "throttled_time");
+        c.cpu_shares = files.number("cpu.shares");
+        c.cpu_period_us = files.number("cpu.cfs_period_us");
+        // -1 means no quota.
+        c.cpu_quota_us = files.value("cpu.cfs_quota_us");
+    }
+    if hierarchy.has_v1("memory") {
+        c.memory_kernel = files.number("memory.kmem.usage_in_bytes");
+        c.memory_max_usage = files.number("memory.max_usage_in_bytes");
+        c.memory_failures = files.number("memory.failcnt");
+        c.oom_kills = entry(&files.text("memory.oom_control"), "oom_kill");
+    }
+    if hierarchy.has_v1("pids") {
+        c.pids_limit = limit(files, "pids.max");
     }
 }
 
-/// Reads cgroup v2. In a hybrid layout, most of these files do not exist; their counters are then left
-/// unchanged.
-fn read_v2(dir: &Path, level: Level, c: &mut Counters) {
-    if dir.join("cpu.max").exists() {
-        let table = text(&dir.join("cpu.stat"));
-        c.cpu_user_ns = entry(&table, "user_usec") * 1000;
-        c.cpu_system_ns = entry(&table, "system_usec") * 1000;
-        c.cpu_periods = entry(&table, "nr_periods");
-        c.cpu_throttled_periods = entry(&table, "nr_throttled");
-        c.cpu_throttled_ns = entry(&table, "throttled_usec") * 1000;
-        let max = text(&dir.join("cpu.max"));
-        let (quota, period) = max.trim().split_once(' ').unwrap_or_default();
+/// In a hybrid layout, the files of absent controllers do not exist; their counters are left unchanged.
+fn read_v2(files: &Files, level: Level, detail: Detail, c: &mut Counters) {
+    if let Some(usage) = files.value("memory.current") {
+        c.stats.memory_usage = usage;
+        read_v2_memory(files, detail, c);
+    }
+    let cpu = if c.stats.cpu_ns == 0 { files.text("cpu.stat") } else { String::new() };
+    c.stats.cpu_ns = c.stats.cpu_ns.max(entry(&cpu, "usage_usec") * 1000);
+    c.stats.pids = files.value("pids.current").unwrap_or(c.stats.pids);
+    if detail >= Detail::Summary {
+        [c.cpu_stall, c.memory_stall, c.io_stall] =
+            ["cpu.pressure", "memory.pressure", "io.pressure"].map(|name| Stall::parse(&files.text(name)));
+    }
+    if detail < Detail::All {
+        return;
+    }
+    if let Some((quota, period)) = files.text("cpu.max").trim().split_once(' ') {
+        c.cpu_user_ns = entry(&cpu, "user_usec") * 1000;
+        c.cpu_system_ns = entry(&cpu, "system_usec") * 1000;
+        c.cpu_periods = entry(&cpu, "nr_periods");
+        c.cpu_throttled_periods = entry(&cpu, "nr_throttled");
+        c.cpu_throttled_ns = entry(&cpu, "throttled_usec") * 1000;
         c.cpu_quota_us = quota.parse().ok();
         c.cpu_period_us = period.parse().unwrap_or(0);
-        c.cpu_shares = level.shares(number(&dir.join("cpu.weight")));
+        c.cpu_shares = level.shares(files.number("cpu.weight"));
     }
-    if dir.join("memory.current").exists() {
-        let table = text(&dir.join("memory.stat"));
-        c.memory_cache = entry(&table, "file");
-        c.memory_mapped_file = entry(&table, "file_mapped");
-        c.memory_active_file = entry(&table, "active_file");
-        c.memory_inactive_file = entry(&table, "inactive_file");
-        c.memory_kernel = entry(&table, "kernel");
-        c.memory_swap = number(&dir.join("memory.swap.current"));
-        c.memory_max_usage = number(&dir.join("memory.peak"));
-        c.memory_failures = entry(&text(&dir.join("memory.events")), "max");
-        c.memory_limit = limit(&dir.join("memory.max"));
+    c.pids_limit = limit(files, "pids.max").or(c.pids_limit);
+    c.io.extend(files.text("io.stat").lines().filter_map(device));
+}
+
+fn read_v2_memory(files: &Files, detail: Detail, c: &mut Counters) {
+    let table = files.text("memory.stat");
+    c.memory_cache = entry(&table, "file");
+    c.memory_mapped_file = entry(&table, "file_mapped");
+    c.memory_active_file = entry(&table, "active_file");
+    c.memory_inactive_file = entry(&table, "inactive_file");
+    c.memory_kernel = entry(&table, "kernel");
+    c.stats.memory_working_set = c.stats.memory_usage.saturating_sub(c.memory_inactive_file);
+    c.stats.memory_rss = entry(&table, "anon");
+    c.stats.page_faults = entry(&table, "pgfault");
+    c.stats.major_page_faults = entry(&table, "pgmajfault");
+    if detail >= Detail::Summary {
+        c.memory_swap = files.number("memory.swap.current");
+        c.memory_limit = limit(files, "memory.max");
     }
-    if dir.join("pids.max").exists() {
-        c.pids_limit = limit(&dir.join("pids.max"));
-    }
-    c.io.extend(text(&dir.join("io.stat")).lines().filter_map(device));
-    for (resource, into) in
-        [("cpu", &mut c.cpu_stall), ("memory", &mut c.memory_stall), ("io", &mut c.io_stall)]
-    {
-        *into = Stall::parse(&text(&dir.join(format!("{resource}.pressure"))));
+    if detail == Detail::All {
+        let events = files.text("memory.events");
+        (c.memory_failures, c.oom_kills) = (entry(&events, "max"), entry(&events, "oom_kill"));
+        c.memory_max_usage = files.number("memory.peak");
     }
 }
 

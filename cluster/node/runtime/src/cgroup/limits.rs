@@ -66,7 +66,11 @@ impl Group<'_> {
         if self.has_limits(resources) {
             return Ok(false);
         }
-        let used = if self.lacks_accounting() { 0 } else { self.stats()?.memory_working_set };
+        let used = if self.lacks_accounting() {
+            0
+        } else {
+            self.counters(crate::Detail::Usage)?.stats.memory_working_set
+        };
         let memory_limit = resources.memory_limit.filter(|limit| used < *limit);
         let harmless = Resources { memory_limit, ..resources.clone() };
         if self.has_limits(&harmless) {

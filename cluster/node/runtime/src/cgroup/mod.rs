@@ -9,11 +9,11 @@
 
 mod counters;
 mod devices;
+mod files;
 mod layout;
 mod limits;
 mod marks;
 mod process_usage;
-mod stats;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +26,6 @@ pub use devices::Rule as DeviceRule;
 pub use layout::{Hierarchy, Layout, Mode};
 pub use process_usage::CpuTotal;
 
-use crate::status::Stats;
 use crate::sys::id_map::is_rootless_node;
 use crate::sys::write_control;
 use marks::Mark;
@@ -140,33 +139,19 @@ impl<'a> Group<'a> {
         is_rootless_node() && !self.dirs().any(|(_, dir)| dir.join("memory.current").exists())
     }
 
-    /// Reads the usage counters.
-    pub fn stats(&self) -> io::Result<Stats> {
-        if self.lacks_accounting() {
-            return process_usage::read(&Mark::of_cgroup(&self.path).processes());
-        }
-        let dirs: Vec<_> = self.dirs().collect();
-        stats::read(&dirs)
-    }
-
-    /// Returns its bytes of memory without the page cache.
-    pub fn memory_without_cache(&self) -> u64 {
-        self.dirs().map(|(_, dir)| stats::memory_without_cache(&dir)).max().unwrap_or(0)
-    }
-
-    /// Returns how many of its processes the OOM killer has killed.
-    pub fn oom_kills(&self) -> u64 {
-        self.dirs().map(|(_, dir)| stats::oom_kills(&dir)).max().unwrap_or(0)
+    /// Returns its processes for a measurement. Unlike [`Self::processes`], it relies on one hierarchy.
+    pub fn members(&self) -> Vec<i32> {
+        self.with_members(self.marked_processes(), 1)
     }
 
     /// Returns all processes of the cgroup and its descendants.
     pub fn processes(&self) -> Vec<i32> {
-        self.with_members(self.marked_processes())
+        self.with_members(self.marked_processes(), usize::MAX)
     }
 
-    /// Adds the processes that the hierarchies list.
-    fn with_members(&self, mut found: Vec<i32>) -> Vec<i32> {
-        for (_, dir) in self.dirs() {
+    /// Adds the processes that the first `hierarchies` list.
+    fn with_members(&self, mut found: Vec<i32>, hierarchies: usize) -> Vec<i32> {
+        for (_, dir) in self.dirs().take(hierarchies) {
             collect_processes(&dir, &mut found);
         }
         found.sort_unstable();
@@ -184,7 +169,7 @@ impl<'a> Group<'a> {
         let by_kernel =
             self.dirs().any(|(h, dir)| h.is_v2() && write_control(&dir.join("cgroup.kill"), "1").is_ok());
         if !by_kernel || self.layout.mode != Mode::V2 {
-            self.with_members(Vec::new()).into_iter().for_each(kill_process);
+            self.with_members(Vec::new(), usize::MAX).into_iter().for_each(kill_process);
         }
         self.dirs().filter(|(h, _)| h.has_v1("freezer")).for_each(|(_, dir)| thaw(&dir));
     }
@@ -282,6 +267,10 @@ fn collect_processes(dir: &Path, into: &mut Vec<i32>) {
 }
 
 fn child_dirs(dir: &Path) -> Vec<PathBuf> {
+    // Each subdirectory adds a link. A listing would take much longer.
+    if rustix::fs::stat(dir).is_ok_and(|stat| stat.st_nlink == 2) {
+        return Vec::new();
+    }
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let is_dir = |entry: &std::fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
     entries.flatten().filter(is_dir).map(|entry| entry.path()).collect()

@@ -1,6 +1,8 @@
 //! Operations on containers.
 
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -12,7 +14,8 @@ use crate::cgroup::Group;
 use crate::container::{VOLUME_DATA_DIR, apparmor};
 use crate::error::{ExecError, RuntimeError};
 use crate::spec::{ContainerSpec, ExecSpec, Mount, Resources};
-use crate::status::{ContainerState, ContainerStatus, Counters, FsUsage, Stats};
+use crate::status::{ContainerState, ContainerStatus, Counters, Detail, FsUsage, Stats};
+use crate::trash::Trash;
 use crate::tree::{remove_tree, tree_usage};
 use crate::wire::{Reply, Request};
 
@@ -62,6 +65,7 @@ impl Runtime {
         let created = created.and_then(|(reply, _)| entry.check_reply(&id, reply));
         if let Err(e) = created {
             entry.state.lock().containers.remove(&id);
+            self.sandboxes.forget_container(&id);
             remove_tree(&dir).map_err(RuntimeError::io(&dir))?;
             return Err(e);
         }
@@ -116,16 +120,24 @@ impl Runtime {
         self.trash.add(&self.container_dir(id))?;
         entry.state.lock().containers.remove(id);
         entry.cpu_totals.lock().remove(id);
+        self.sandboxes.forget_container(id);
         if !has_shim && entry.path.exists() {
             entry.save().map_err(RuntimeError::io(&entry.path))?;
         }
         Ok(())
     }
 
+    /// Returns a trash for other files of the node, which [`Self::free_removed`] also waits for. `dir` must exist.
+    pub fn open_trash(&self, dir: PathBuf) -> Arc<Trash> {
+        let trash = Trash::open(dir);
+        self.other_trash.lock().push(trash.clone());
+        trash
+    }
+
     /// Waits until the disk space of everything removed so far is free.
     pub async fn free_removed(&self) -> Result<(), RuntimeError> {
-        let trash = self.trash.clone();
-        let freed = tokio::task::spawn_blocking(move || trash.empty()).await;
+        let all = [std::slice::from_ref(&self.trash), &self.other_trash.lock()].concat();
+        let freed = tokio::task::spawn_blocking(move || all.iter().for_each(|trash| trash.empty())).await;
         freed.map_err(|e| RuntimeError::SandboxSetup(e.to_string()))
     }
 
@@ -133,6 +145,12 @@ impl Runtime {
     pub fn containers(&self) -> Vec<ContainerStatus> {
         let entries = self.sandboxes.all();
         entries.iter().flat_map(|e| e.state.lock().containers.values().cloned().collect::<Vec<_>>()).collect()
+    }
+
+    /// Returns the containers of a sandbox.
+    pub fn containers_of(&self, sandbox_id: &str) -> Vec<ContainerStatus> {
+        let entry = self.sandboxes.get(sandbox_id);
+        entry.map_or_else(|_| Vec::new(), |entry| entry.state.lock().containers.values().cloned().collect())
     }
 
     /// Returns a container.
@@ -251,22 +269,21 @@ impl Runtime {
 
     /// Returns the usage of a container.
     pub fn stats(&self, id: &str) -> Result<Stats, RuntimeError> {
-        let (entry, _) = self.sandboxes.container(id)?;
-        let path = entry.cgroup().join(id);
-        let stats = entry.stats(id, &Group::new(&self.layout, &path));
-        stats.map_err(|source| RuntimeError::Cgroup { path, source })
+        Ok(self.counters(id, Detail::Usage)?.stats)
     }
 
-    /// Returns all counters of a container, for monitoring.
-    pub fn counters(&self, id: &str) -> Result<Counters, RuntimeError> {
+    /// Returns the counters of a container, for monitoring.
+    pub fn counters(&self, id: &str, detail: Detail) -> Result<Counters, RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
-        Ok(entry.counters(id, &Group::of_container(&self.layout, entry.cgroup().join(id))))
+        let path = entry.cgroup().join(id);
+        let counters = entry.counters(id, &Group::of_container(&self.layout, &path), detail);
+        counters.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
     /// Returns the number of open files of a container's processes.
     pub fn open_files(&self, id: &str) -> Result<u64, RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
-        let processes = Group::of_container(&self.layout, entry.cgroup().join(id)).processes();
+        let processes = Group::of_container(&self.layout, entry.cgroup().join(id)).members();
         let count = |pid: &i32| {
             let dir = format!("/proc/{pid}/fd");
             // From Linux 6.2, the size of the directory is that number.

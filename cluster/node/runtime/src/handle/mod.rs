@@ -71,6 +71,7 @@ pub struct Runtime {
     /// True once the gateway image has been built since the start. Locked during the build.
     has_gateway_image: tokio::sync::Mutex<bool>,
     trash: Arc<Trash>,
+    other_trash: parking_lot::Mutex<Vec<Arc<Trash>>>,
     _lock: File,
 }
 

@@ -49,7 +49,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         }
     }
     let lock = lock(&root)?;
-    let trash = Trash::open(&root);
+    let trash = Trash::open(root.join(trash::DIR));
     let layout = Layout::detect().map_err(OpenError::Cgroup)?;
     Group::new(&layout, &cfg.cgroup_parent).create().map_err(OpenError::Cgroup)?;
     check_device_list(&layout, &cfg.cgroup_parent).map_err(OpenError::Cgroup)?;
@@ -64,6 +64,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
     let image_dir = root.join("images");
     let opened = tokio::task::spawn_blocking(move || {
         let store = Arc::new(Store::open(image_dir)?);
+        store.sync_in_background();
         match crate::image::install_builtin(&store) {
             // After an upgrade on a full disk, only a running agent can free space.
             Err(error) if !store.list().is_empty() => {
@@ -89,6 +90,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         images,
         has_gateway_image: false.into(),
         trash,
+        other_trash: Default::default(),
         _lock: lock,
     });
     if let Err(error) = runtime.selinux.refresh() {

@@ -11,7 +11,7 @@ use super::abandoned::Abandoned;
 use super::shim_connection::ShimConnection;
 use crate::cgroup::{CpuTotal, Group};
 use crate::error::RuntimeError;
-use crate::status::{ContainerState, ContainerStatus, Counters, Sandbox, Stats};
+use crate::status::{ContainerState, ContainerStatus, Counters, Detail, Sandbox};
 use crate::wire::{self, Reply, Request, ShimSpec, ShimState};
 
 /// A sandbox.
@@ -123,24 +123,14 @@ impl SandboxEntry {
         self.spec.cgroup()
     }
 
-    /// Returns the usage of the sandbox or the container with this id and this cgroup.
-    pub fn stats(&self, id: &str, group: &Group<'_>) -> io::Result<Stats> {
+    /// Returns the counters of the sandbox or the container with this id and this cgroup.
+    pub fn counters(&self, id: &str, group: &Group<'_>, detail: Detail) -> io::Result<Counters> {
         let totals = group.lacks_accounting().then(|| self.cpu_totals.lock());
-        let mut stats = group.stats()?;
-        if let Some(mut totals) = totals {
-            totals.entry(id.to_owned()).or_default().correct(&mut stats);
-        }
-        Ok(stats)
-    }
-
-    /// Returns all counters of the sandbox or the container with this id and this cgroup.
-    pub fn counters(&self, id: &str, group: &Group<'_>) -> Counters {
-        let totals = group.lacks_accounting().then(|| self.cpu_totals.lock());
-        let mut counters = group.counters();
+        let mut counters = group.counters(detail)?;
         if let Some(mut totals) = totals {
             totals.entry(id.to_owned()).or_default().correct(&mut counters.stats);
         }
-        counters
+        Ok(counters)
     }
 
     /// Returns a path of its guard's socket that is short enough for a socket address.

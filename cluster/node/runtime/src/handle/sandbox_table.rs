@@ -2,7 +2,7 @@
 //!
 //! A task per sandbox receives events from its shim and updates the cached state; methods read the cache.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -23,6 +23,8 @@ pub struct SandboxTable {
     /// Cgroup hierarchies of this machine.
     layout: Layout,
     entries: Mutex<BTreeMap<String, Arc<SandboxEntry>>>,
+    /// Ids of the sandboxes of the containers that were looked up before.
+    owners: Mutex<HashMap<String, String>>,
     events: broadcast::Sender<RuntimeEvent>,
 }
 
@@ -30,7 +32,7 @@ impl SandboxTable {
     /// Creates an empty table.
     pub fn new(layout: Layout) -> Arc<SandboxTable> {
         let (events, _) = broadcast::channel(EVENT_BACKLOG);
-        Arc::new(SandboxTable { layout, entries: Mutex::default(), events })
+        Arc::new(SandboxTable { layout, entries: Mutex::default(), owners: Mutex::default(), events })
     }
 
     /// Adds a sandbox, or replaces the one with the same id.
@@ -59,7 +61,19 @@ impl SandboxTable {
             let status = entry.state.lock().containers.get(id).cloned();
             status.map(|status| (entry, status))
         };
-        self.all().into_iter().find_map(find).ok_or_else(|| RuntimeError::ContainerNotFound(id.to_owned()))
+        let mut owners = self.owners.lock();
+        let known = owners.get(id).and_then(|owner| find(self.get(owner).ok()?));
+        let search = || {
+            let found = self.all().into_iter().find_map(find)?;
+            owners.insert(id.to_owned(), found.0.id().to_owned());
+            Some(found)
+        };
+        known.or_else(search).ok_or_else(|| RuntimeError::ContainerNotFound(id.to_owned()))
+    }
+
+    /// Frees the memory for a container that was removed from its sandbox.
+    pub fn forget_container(&self, id: &str) {
+        self.owners.lock().remove(id);
     }
 
     /// Sends a request to the shim of a container; returns a negative reply as an error.

@@ -15,7 +15,7 @@ use super::{Runtime, prepare};
 use crate::cgroup::Group;
 use crate::error::RuntimeError;
 use crate::spec::{Resources, SandboxSpec};
-use crate::status::{ContainerState, Counters, Sandbox, Stats};
+use crate::status::{ContainerState, Counters, Detail, Sandbox, Stats};
 use crate::tree::remove_tree;
 use crate::wire::{self, Reply, Request, ShimSpec};
 
@@ -156,6 +156,7 @@ impl Runtime {
         }
         self.trash.add(&entry.path)?;
         entry.state.lock().containers.clear();
+        containers.iter().for_each(|container| self.sandboxes.forget_container(container));
         self.user_ids.release(entry.spec.first_user);
         self.selinux.release(id);
         self.sandboxes.remove(id);
@@ -167,6 +168,13 @@ impl Runtime {
         self.sandboxes.all().iter().map(|entry| entry.sandbox()).collect()
     }
 
+    /// Returns the ids of the sandboxes of the pods with this name.
+    pub fn sandboxes_named(&self, namespace: &str, name: &str) -> Vec<String> {
+        let mut all = self.sandboxes.all();
+        all.retain(|entry| entry.spec.sandbox.name == name && entry.spec.sandbox.namespace == namespace);
+        all.iter().map(|entry| entry.id().to_owned()).collect()
+    }
+
     /// Returns a sandbox.
     pub fn sandbox(&self, id: &str) -> Option<Sandbox> {
         self.sandboxes.get(id).ok().map(|entry| entry.sandbox())
@@ -174,10 +182,7 @@ impl Runtime {
 
     /// Returns the usage of a whole pod.
     pub fn sandbox_stats(&self, id: &str) -> Result<Stats, RuntimeError> {
-        let entry = self.sandboxes.get(id)?;
-        let path = entry.cgroup();
-        let stats = entry.stats(id, &Group::new(&self.layout, &path));
-        stats.map_err(|source| RuntimeError::Cgroup { path, source })
+        Ok(self.sandbox_counters(id, Detail::Usage)?.stats)
     }
 
     /// Changes the limits of a whole pod; absent ones are left unchanged.
@@ -215,10 +220,12 @@ impl Runtime {
         Group::new(&self.layout, Path::new(&self.cfg.cgroup_parent).join(group)).memory_without_cache()
     }
 
-    /// Returns all counters of a whole pod, for monitoring.
-    pub fn sandbox_counters(&self, id: &str) -> Result<Counters, RuntimeError> {
+    /// Returns the counters of a whole pod, for monitoring.
+    pub fn sandbox_counters(&self, id: &str, detail: Detail) -> Result<Counters, RuntimeError> {
         let entry = self.sandboxes.get(id)?;
-        Ok(entry.counters(id, &Group::new(&self.layout, entry.cgroup())))
+        let path = entry.cgroup();
+        let counters = entry.counters(id, &Group::new(&self.layout, &path), detail);
+        counters.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
     /// Returns whether a sandbox is ready, and containers were created in it.

@@ -72,7 +72,7 @@ async fn in_sandbox(config: RuntimeConfig) -> Attempt<Vec<Trial>> {
     let trials = vec![
         Trial::passed(CONTAINER, "starts from a built-in image"),
         try_overlay(&runtime, &id).await,
-        judge_limits(&runtime.counters(&id)?, needs_quota),
+        judge_limits(&runtime.counters(&id, runtime::Detail::All)?, needs_quota),
         try_signals(&runtime, &id).await,
         try_mounts(&runtime).await,
     ];

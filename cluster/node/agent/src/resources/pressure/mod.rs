@@ -100,6 +100,7 @@ pub struct EvictionManager {
     pub workers: PodWorkers,
     pub images: Arc<ImageManager>,
     pub disk_usage: Arc<DiskUsageProvider>,
+    pub log_links: crate::logs::LogLinks,
     /// Data directory of the agent.
     pub data_dir: PathBuf,
     pub kept_volumes: KeptVolumes,
@@ -230,8 +231,13 @@ impl EvictionManager {
             if self.evict_kept_data(signal).await {
                 return Relief::Reclaimed;
             }
-            let removed =
-                reclaim::remove_unused(&self.runtime, &self.workers, &self.images, &self.retained_logs).await;
+            let removed = reclaim::remove_unused(
+                &self.runtime,
+                &self.workers,
+                &self.images,
+                (&self.retained_logs, &self.log_links),
+            )
+            .await;
             if removed || plan::is_relieved(&self.settings, &self.observe()) {
                 return Relief::Reclaimed;
             }

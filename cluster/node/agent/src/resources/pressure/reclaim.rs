@@ -7,7 +7,7 @@ use runtime::Runtime;
 
 use crate::containers::container_spec;
 use crate::images::{self, ImageManager};
-use crate::logs::{self, RetainedLogs};
+use crate::logs::{self, LogLinks, RetainedLogs};
 use crate::pod::spec;
 use crate::pod::state::Stage;
 use crate::pod::workers::{PodView, PodWorkers};
@@ -18,7 +18,7 @@ pub async fn remove_unused(
     runtime: &Runtime,
     workers: &PodWorkers,
     images: &ImageManager,
-    logs: &RetainedLogs,
+    (logs, links): (&RetainedLogs, &LogLinks),
 ) -> bool {
     // Retained logs do not count as removed data: on a busy node there are new ones at each check, and no pod would be evicted.
     logs.trim(Retention::NONE).await;
@@ -26,6 +26,9 @@ pub async fn remove_unused(
     let before = count();
     for view in workers.views().iter().filter(|view| view.state.stage == Stage::Finished) {
         remove_dead_containers(runtime, &logs.log_dir, view).await;
+    }
+    if let Err(error) = links.remove_dead() {
+        tracing::warn!(%error, "links to removed logs not removed");
     }
     images::gc::remove_unused(images).await;
     // Data that is still being deleted would look like a reason to evict a pod.
@@ -38,7 +41,7 @@ pub async fn remove_unused(
 /// Removes an ended pod's containers and logs. Its status remains.
 async fn remove_dead_containers(runtime: &Runtime, log_dir: &Path, view: &PodView) {
     let pod = &view.state.pod;
-    for container in runtime.containers().iter().filter(|c| c.sandbox_id == spec::uid(pod)) {
+    for container in runtime.containers_of(spec::uid(pod)) {
         if let Err(error) = runtime.remove_container(&container.id).await {
             tracing::warn!(pod = %spec::display(pod), %error, "dead container not removed");
         }

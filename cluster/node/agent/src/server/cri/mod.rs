@@ -19,7 +19,6 @@ use network::PodNetwork;
 use prost::Message;
 use runtime::Runtime;
 
-use crate::containers::disk_usage::DiskUsageProvider;
 use crate::pod::workers::PodWorkers;
 use crate::server::CpuRates;
 use messages as m;
@@ -34,7 +33,7 @@ pub struct CriServer {
     pub runtime: Arc<Runtime>,
     pub network: Arc<dyn PodNetwork>,
     pub workers: PodWorkers,
-    pub disk_usage: Arc<DiskUsageProvider>,
+    pub storage: Arc<super::StorageUsage>,
     pub data_dir: PathBuf,
     /// Directory of the second socket.
     pub shared_dir: Option<PathBuf>,
@@ -47,7 +46,7 @@ impl CriServer {
         let objects = Objects { runtime: self.runtime, workers: self.workers };
         let usage = Usage {
             objects: objects.clone(),
-            disks: self.disk_usage,
+            storage: self.storage,
             rates: CpuRates::default(),
             data_dir: self.data_dir,
         };
@@ -152,7 +151,7 @@ impl Methods {
     fn container_stats(&self, filter: m::ContainerStatsFilter) -> Responses {
         let (usage, m::ContainerStatsFilter { id, sandbox_id, labels }) = (self.usage.clone(), filter);
         let found = self.objects.containers(&m::ContainerFilter { id, sandbox_id, labels, state: None });
-        respond_later(async move { m::ContainerStatsList { items: usage.containers(found).await } })
+        respond_later(async move { m::ContainerStatsList { items: usage.containers(found) } })
     }
 
     fn sandbox_stats(&self, filter: m::SandboxStatsFilter) -> Responses {
@@ -161,7 +160,7 @@ impl Methods {
         found.items.retain(|sandbox| {
             sandbox.id.starts_with(&filter.id) && has_labels(&sandbox.labels, &filter.labels)
         });
-        respond_later(async move { m::SandboxStatsList { items: usage.sandboxes(found).await } })
+        respond_later(async move { m::SandboxStatsList { items: usage.sandboxes(found) } })
     }
 }
 

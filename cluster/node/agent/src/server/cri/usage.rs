@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use runtime::{Counters, FsUsage};
+use runtime::{Counters, Detail, FsUsage};
 
 use super::messages as m;
 use super::objects::{Objects, RUNNING, nanoseconds};
-use crate::containers::disk_usage::DiskUsageProvider;
-use crate::server::{CpuRates, DISK_AGE};
+use crate::server::{CpuRates, StorageUsage};
 
 pub struct Usage {
     pub objects: Objects,
-    pub disks: Arc<DiskUsageProvider>,
+    pub storage: Arc<StorageUsage>,
     pub rates: CpuRates,
     pub data_dir: PathBuf,
 }
@@ -29,21 +28,25 @@ fn now() -> i64 {
 
 impl Usage {
     /// Returns the usage of those that run.
-    pub async fn containers(&self, containers: m::Containers) -> Vec<m::ContainerStats> {
-        let Objects { runtime, workers } = &self.objects;
-        self.rates.retain(|id| runtime.container(id).is_some() || runtime.sandbox(id).is_some());
+    pub fn containers(&self, containers: m::Containers) -> Vec<m::ContainerStats> {
+        self.forget_removed();
+        self.of_containers(containers)
+    }
+
+    fn forget_removed(&self) {
+        let runtime = &self.objects.runtime;
+        self.rates.retain(|id| runtime.sandbox(id).is_some() || runtime.container(id).is_some());
+    }
+
+    fn of_containers(&self, containers: m::Containers) -> Vec<m::ContainerStats> {
+        let runtime = &self.objects.runtime;
         let mut all = Vec::new();
         for container in containers.items.into_iter().filter(|container| container.state == RUNNING) {
             let m::Container { id, sandbox_id, metadata, created_at, labels, annotations, .. } = container;
-            let view = workers.get(&sandbox_id).map(|worker| worker.view.borrow().clone());
-            let disk = match view.zip(metadata.as_ref()) {
-                Some((view, own)) => {
-                    self.disks.usage(&view, DISK_AGE).await.containers.get(&own.name).copied()
-                }
-                None => None,
-            };
+            let storage = self.storage.latest(&sandbox_id).zip(metadata.as_ref());
+            let disk = storage.and_then(|(storage, own)| storage.disk.containers.get(&own.name).copied());
             // A container that has just been removed has no counters.
-            let Ok(counters) = runtime.counters(&id) else { continue };
+            let Ok(counters) = runtime.counters(&id, Detail::Summary) else { continue };
             all.push(m::ContainerStats {
                 cpu: Some(self.cpu(&id, &counters, created_at)),
                 memory: Some(memory(&counters)),
@@ -54,17 +57,18 @@ impl Usage {
         all
     }
 
-    pub async fn sandboxes(&self, sandboxes: m::Sandboxes) -> Vec<m::SandboxStats> {
+    pub fn sandboxes(&self, sandboxes: m::Sandboxes) -> Vec<m::SandboxStats> {
+        self.forget_removed();
         let mut all = Vec::new();
         for m::Sandbox { id, metadata, created_at, labels, annotations, .. } in sandboxes.items {
-            let Ok(counters) = self.objects.runtime.sandbox_counters(&id) else { continue };
+            let Ok(counters) = self.objects.runtime.sandbox_counters(&id, Detail::All) else { continue };
             let own =
                 self.objects.containers(&m::ContainerFilter { sandbox_id: id.clone(), ..Default::default() });
             let linux = m::LinuxStats {
                 cpu: Some(self.cpu(&id, &counters, created_at)),
                 memory: Some(memory(&counters)),
                 processes: Some(m::Processes { timestamp: now(), count: number(counters.processes) }),
-                containers: self.containers(own).await,
+                containers: self.of_containers(own),
             };
             let attributes = m::SandboxAttributes { id, metadata, labels, annotations };
             all.push(m::SandboxStats { attributes: Some(attributes), linux: Some(linux) });

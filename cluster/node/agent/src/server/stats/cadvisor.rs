@@ -3,10 +3,10 @@
 //! Containers have all labels. Pods as a whole have no `container`, `image` and `name`, and the machine has only
 //! `id="/"`.
 
-use runtime::{Counters, DeviceIo, FsUsage, Stall, Stats};
+use runtime::{Counters, Detail, DeviceIo, FsUsage, Stall, Stats};
 
 use super::machine::{Interface, MachineStats, interfaces};
-use super::text::Text;
+use super::text::{self, Text};
 use super::{StatsProvider, samples};
 use crate::pod::spec;
 use crate::pod::workers::PodView;
@@ -173,7 +173,7 @@ fn some(stall: Option<Stall>) -> Option<f64> {
     stall.map(|s| s.some.total_us as f64 / 1e6)
 }
 
-pub async fn cadvisor(provider: &StatsProvider) -> Vec<u8> {
+pub fn cadvisor(provider: &StatsProvider) -> Vec<u8> {
     let views = provider.workers.views();
     let machine = MachineStats::read();
     let capacity = provider.runtime.capacity();
@@ -184,7 +184,7 @@ pub async fn cadvisor(provider: &StatsProvider) -> Vec<u8> {
     let own = interfaces("self").into_iter().filter(|link| !link.name.starts_with(network::POD_LINK_PREFIX));
     let mut networks = vec![(root_entry(&machine), own.collect())];
     for view in views.iter().filter(|v| v.is_running()) {
-        add_pod(provider, view, &mut entries, &mut networks).await;
+        add_pod(provider, view, &mut entries, &mut networks);
     }
     let mut text = Text::default();
     text.family("cadvisor_version_info", "gauge", "A metric with a constant '1' value labeled by versions.");
@@ -198,11 +198,13 @@ pub async fn cadvisor(provider: &StatsProvider) -> Vec<u8> {
     ];
     text.sample("cadvisor_version_info", &versions, 1.0, None);
     write_cpu(&entries, &mut text);
+    let labels = |entry: &Entry| text::labels(&entry.labels(&entry.counters.cgroup.to_string_lossy()));
+    let labels = Vec::from_iter(entries.iter().map(labels));
     for (name, kind, help, value) in FAMILIES {
         text.family(name, kind, help);
-        for entry in &entries {
+        for (entry, labels) in entries.iter().zip(&labels) {
             if let Some(value) = value(entry) {
-                text.sample(name, &entry.labels(&entry.counters.cgroup.to_string_lossy()), value, None);
+                text.formatted_sample(name, labels, value, None);
             }
         }
     }
@@ -230,7 +232,7 @@ fn root_entry(machine: &MachineStats) -> Entry {
     }
 }
 
-async fn add_pod(
+fn add_pod(
     provider: &StatsProvider,
     view: &PodView,
     entries: &mut Vec<Entry>,
@@ -244,7 +246,7 @@ async fn add_pod(
         ..Entry::default()
     };
     // A pod that has just ended has no counters any more.
-    let Ok(total) = provider.runtime.sandbox_counters(spec::uid(pod)) else { return };
+    let Ok(total) = provider.runtime.sandbox_counters(spec::uid(pod), Detail::All) else { return };
     let sandbox = provider.runtime.sandbox(spec::uid(pod)).filter(|s| s.ready && !s.host_network);
     if let Some(sandbox) = sandbox {
         let image = SANDBOX_IMAGE.to_owned();
@@ -253,17 +255,18 @@ async fn add_pod(
         networks.push((Entry { image, name, counters, ..entry() }, interfaces(&sandbox.pid.to_string())));
     }
     entries.push(Entry { counters: total, ..entry() });
-    let disk = provider.disk_usage.usage(view, super::summary::DISK_AGE).await;
-    for sample in samples(&provider.runtime, view) {
-        let Ok(counters) = provider.runtime.counters(sample.id) else { continue };
+    let storage = provider.storage.latest(spec::uid(pod));
+    for sample in samples(&provider.runtime, view, Detail::All) {
         let status = provider.runtime.container(sample.id);
         entries.push(Entry {
             container: sample.container.to_owned(),
             image: status.map(|s| s.image_ref).unwrap_or_default(),
             name: sample.id.to_owned(),
-            counters,
+            counters: sample.counters,
             started_s: sample.started_at.as_second() as f64,
-            disk: disk.containers.get(sample.container).map(|disk| disk.rootfs),
+            disk: storage
+                .as_ref()
+                .and_then(|storage| Some(storage.disk.containers.get(sample.container)?.rootfs)),
             open_files: provider.runtime.open_files(sample.id).ok(),
             ..entry()
         });

@@ -2,7 +2,7 @@
 //! own `/metrics`.
 //!
 //! - this file: collection; `summary`, `resource`, `cadvisor`: the three output formats; `text`: Prometheus text format
-//! - `volumes`: usage of volumes with claims
+//! - `storage`: measures disks and volumes; `volumes`: metrics of those with claims
 //! - `machine`: the node as a whole; `process`: the agent's process; `rates`: recent CPU usage; `history`: usage of the last day
 
 pub(crate) mod cadvisor;
@@ -10,6 +10,7 @@ mod machine;
 pub(crate) mod process;
 mod rates;
 pub(crate) mod resource;
+mod storage;
 pub(crate) mod summary;
 mod text;
 mod usage_series;
@@ -18,18 +19,17 @@ pub(crate) mod volumes;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use runtime::{Runtime, Stats, VersionInfo};
+use runtime::{Counters, Detail, Runtime, VersionInfo};
 
-use crate::containers::disk_usage::DiskUsageProvider;
 use crate::pod::spec;
 use crate::pod::workers::{PodView, PodWorkers};
-use crate::volumes::stats::VolumeStatsProvider;
 
 pub use cadvisor::cadvisor;
 pub use process::process;
 pub use rates::CpuRates;
 pub use resource::resource;
-pub use summary::{DISK_AGE, summary};
+pub use storage::StorageUsage;
+pub use summary::summary;
 pub use text::Text;
 pub use usage_series::UsageSeries;
 pub use volumes::volumes;
@@ -38,8 +38,7 @@ pub use volumes::volumes;
 pub struct StatsProvider {
     pub runtime: Arc<Runtime>,
     pub workers: PodWorkers,
-    pub disk_usage: Arc<DiskUsageProvider>,
-    pub volumes: VolumeStatsProvider,
+    pub storage: Arc<StorageUsage>,
     pub cpu_rates: CpuRates,
     pub series: UsageSeries,
     pub node_name: String,
@@ -54,7 +53,7 @@ struct Sample<'v> {
     container: &'v str,
     id: &'v str,
     started_at: jiff::Timestamp,
-    stats: Stats,
+    counters: Counters,
 }
 
 impl Sample<'_> {
@@ -67,14 +66,14 @@ impl Sample<'_> {
     }
 }
 
-fn samples<'v>(runtime: &Runtime, view: &'v PodView) -> Vec<Sample<'v>> {
+fn samples<'v>(runtime: &Runtime, view: &'v PodView, detail: Detail) -> Vec<Sample<'v>> {
     let running = view.state.containers.iter().filter_map(|c| {
         let instance = c.run.instance()?;
         // A container that has just ended has no counters any more.
-        let stats = runtime.stats(&instance.id).ok()?;
+        let counters = runtime.counters(&instance.id, detail).ok()?;
         let id = instance.id.as_str();
         let started_at = instance.started_at;
-        Some(Sample { pod: view, container: c.name(), id, started_at, stats })
+        Some(Sample { pod: view, container: c.name(), id, started_at, counters })
     });
     running.collect()
 }

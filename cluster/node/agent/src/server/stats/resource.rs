@@ -1,7 +1,7 @@
 //! `/metrics/resource`: metrics for the metrics server, which `kubectl top` and autoscalers use.
 
 use jiff::Timestamp;
-use runtime::{Runtime, Stats};
+use runtime::{Detail, Runtime, Stats};
 
 use super::machine::MachineStats;
 use super::text::Text;
@@ -18,14 +18,14 @@ fn container_families<'v>() -> [Family<Sample<'v>>; 3] {
             "container_cpu_usage_seconds_total",
             "counter",
             "Cumulative cpu time consumed by the container in core-seconds",
-            |s| s.stats.cpu_ns as f64 / 1e9,
+            |s| s.counters.stats.cpu_ns as f64 / 1e9,
             true,
         ),
         (
             "container_memory_working_set_bytes",
             "gauge",
             "Current working set of the container in bytes",
-            |s| s.stats.memory_working_set as f64,
+            |s| s.counters.stats.memory_working_set as f64,
             true,
         ),
         (
@@ -41,7 +41,8 @@ fn container_families<'v>() -> [Family<Sample<'v>>; 3] {
 pub fn resource(provider: &StatsProvider) -> Vec<u8> {
     let at = Timestamp::now().as_millisecond();
     let views = provider.workers.views();
-    let all: Vec<Sample<'_>> = views.iter().flat_map(|v| samples(&provider.runtime, v)).collect();
+    let all: Vec<Sample<'_>> =
+        views.iter().flat_map(|v| samples(&provider.runtime, v, Detail::Usage)).collect();
     let mut text = Text::default();
     for (name, kind, help, value, is_now) in container_families() {
         text.family(name, kind, help);

@@ -1,11 +1,11 @@
 //! `/stats/summary`: the kubelet's summary API (`v1alpha1`).
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::future::join_all;
 use jiff::Timestamp;
-use runtime::{Counters, FsUsage, Stall, StallTime, Stats};
+use runtime::{Counters, Detail, FsUsage, Stall, StallTime, Stats};
 use rustix::fs::statvfs;
 use serde_json::{Value, json};
 
@@ -16,9 +16,6 @@ use crate::pod::spec;
 use crate::pod::workers::PodView;
 use crate::volumes::stats::VolumeStats;
 
-/// Longest age of disk usage values: measuring them costs more than all the rest.
-pub const DISK_AGE: Duration = Duration::from_secs(60);
-
 /// Resources with pressure stall information.
 const RESOURCES: [&str; 3] = ["cpu", "memory", "io"];
 
@@ -26,6 +23,8 @@ const RESOURCES: [&str; 3] = ["cpu", "memory", "io"];
 struct Snapshot<'p> {
     provider: &'p StatsProvider,
     at: Timestamp,
+    /// `at` in the format of the API.
+    time: String,
     disk: Disk,
     machine: MachineStats,
     cpu_and_memory_only: bool,
@@ -55,30 +54,24 @@ impl Disk {
 }
 
 /// Summary of the node and its pods.
-pub async fn summary(provider: &StatsProvider, cpu_and_memory_only: bool) -> Value {
+pub fn summary(provider: &StatsProvider, cpu_and_memory_only: bool) -> Value {
     let disk = Disk::read(&provider.data_dir);
-    let machine = MachineStats::read();
-    let snapshot = Snapshot { provider, at: Timestamp::now(), disk, machine, cpu_and_memory_only };
-    let views = provider.workers.views();
-    let running = || views.iter().filter(|v| v.is_running());
-    // In parallel, because each pod may wait for storage that does not respond.
-    let list = join_all(running().map(|view| snapshot.pod(view))).await;
-    let exists = |id: &str| {
-        let has_id = |v: &PodView| {
-            let mut ids = v.state.containers.iter().filter_map(|c| c.run.instance()).map(|i| i.id.as_str());
-            spec::uid(&v.state.pod) == id || ids.any(|known| known == id)
-        };
-        id.is_empty() || running().any(has_id)
-    };
-    provider.cpu_rates.retain(exists);
-    json!({"node": snapshot.node(), "pods": list})
+    let (at, machine) = (Timestamp::now(), MachineStats::read());
+    let snapshot = Snapshot { provider, at, time: seconds(at), disk, machine, cpu_and_memory_only };
+    let mut views = provider.workers.views();
+    views.retain(PodView::is_running);
+    // `json!` would copy the parts.
+    let mut summary = Value::default();
+    summary["node"] = snapshot.node();
+    summary["pods"] = views.iter().map(|view| snapshot.pod(view)).collect();
+    let containers = views.iter().flat_map(|view| &view.state.containers);
+    let mut ids = HashSet::<&str>::from_iter(containers.filter_map(|c| Some(c.run.instance()?.id.as_str())));
+    ids.extend(views.iter().map(|view| view.state.uid()));
+    provider.cpu_rates.retain(|id| id.is_empty() || ids.contains(id));
+    summary
 }
 
 impl Snapshot<'_> {
-    fn time(&self) -> String {
-        seconds(self.at)
-    }
-
     fn node(&self) -> Value {
         let m = &self.machine;
         let age = Duration::from_secs(m.up_s);
@@ -117,47 +110,36 @@ impl Snapshot<'_> {
         let image_fs = self.fs(&image_disk, Some(FsUsage { used_bytes: images, inodes: 0 }));
         node["fs"] = self.fs(&self.disk, None);
         node["runtime"] = json!({"imageFs": image_fs, "containerFs": self.fs(&image_disk, None)});
-        node["rlimit"] = json!({"time": self.time(), "maxpid": m.max_processes, "curproc": m.processes});
+        node["rlimit"] = json!({"time": self.time, "maxpid": m.max_processes, "curproc": m.processes});
         node["network"] = self.network(&interfaces("self"));
         node
     }
 
-    async fn pod(&self, view: &PodView) -> Value {
+    fn pod(&self, view: &PodView) -> Value {
         let provider = self.provider;
         let pod = &view.state.pod;
         let uid = spec::uid(pod);
-        let disk = if self.cpu_and_memory_only {
-            None
-        } else {
-            Some(provider.disk_usage.usage(view, DISK_AGE).await)
-        };
-        let containers = samples(&provider.runtime, view).into_iter().map(|s| {
-            let age = Duration::try_from(self.at.duration_since(s.started_at)).unwrap_or_default();
-            let counters = provider.runtime.counters(s.id).unwrap_or_default();
-            let mut container = json!({
-                "name": s.container, "startTime": seconds(s.started_at), "cpu": self.cpu(s.id, &s.stats, age),
-                "memory": self.memory(&s.stats, counters.memory_limit),
-            });
-            self.add_pressure(&mut container, stalls(&counters));
-            if let Some(used) = disk.as_ref().and_then(|d| d.containers.get(s.container)) {
+        let storage = if self.cpu_and_memory_only { None } else { provider.storage.latest(uid) };
+        let containers = samples(&provider.runtime, view, Detail::Summary).into_iter().map(|s| {
+            let mut container = self.usage(s.id, s.started_at, &s.counters);
+            container["name"] = s.container.into();
+            if let Some(used) = storage.as_ref().and_then(|storage| storage.disk.containers.get(s.container))
+            {
                 container["rootfs"] = self.fs(&self.disk, Some(used.rootfs));
                 container["logs"] = self.fs(&self.disk, Some(used.logs));
             }
             container
         });
-        let containers: Vec<Value> = containers.collect();
         // A pod that has just ended has no counters any more.
-        let total = provider.runtime.sandbox_counters(uid).unwrap_or_default();
-        let age = Duration::try_from(self.at.duration_since(view.state.started_at)).unwrap_or_default();
-        let mut summary = json!({
-            "podRef": {"name": spec::name(pod), "namespace": spec::namespace(pod), "uid": uid},
-            "startTime": seconds(view.state.started_at), "containers": containers,
-            "cpu": self.cpu(uid, &total.stats, age), "memory": self.memory(&total.stats, total.memory_limit),
-            "swap": self.swap(0, total.memory_swap),
-        });
-        self.add_pressure(&mut summary, stalls(&total));
-        if let Some(disk) = &disk {
-            self.add_disk(&mut summary, disk, &provider.volumes.stats(pod).await, spec::namespace(pod));
+        let total = provider.runtime.sandbox_counters(uid, Detail::Summary).unwrap_or_default();
+        let mut summary = self.usage(uid, view.state.started_at, &total);
+        summary["podRef"] = json!({"name": spec::name(pod), "namespace": spec::namespace(pod), "uid": uid});
+        summary["containers"] = containers.collect();
+        summary["swap"] = self.swap(0, total.memory_swap);
+        if let Some(storage) = &storage {
+            self.add_disk(&mut summary, &storage.disk, &storage.volumes, spec::namespace(pod));
+        }
+        if !self.cpu_and_memory_only {
             summary["process_stats"] = json!({"process_count": total.stats.pids});
             let sandbox = provider.runtime.sandbox(uid).filter(|s| s.ready && !s.host_network);
             if let Some(sandbox) = sandbox {
@@ -165,6 +147,16 @@ impl Snapshot<'_> {
             }
         }
         summary
+    }
+
+    /// Returns the fields that pods and containers have in common.
+    fn usage(&self, id: &str, started_at: Timestamp, counters: &Counters) -> Value {
+        let age = Duration::try_from(self.at.duration_since(started_at)).unwrap_or_default();
+        let mut usage = json!({"startTime": seconds(started_at)});
+        usage["cpu"] = self.cpu(id, &counters.stats, age);
+        usage["memory"] = self.memory(&counters.stats, counters.memory_limit);
+        self.add_pressure(&mut usage, [counters.cpu_stall, counters.memory_stall, counters.io_stall]);
+        usage
     }
 
     fn add_disk(&self, pod: &mut Value, disk: &PodDisk, others: &[VolumeStats], namespace: &str) {
@@ -177,7 +169,7 @@ impl Snapshot<'_> {
             let ([available, capacity, used], [inodes_free, inodes, inodes_used]) =
                 (volume.usage.bytes, volume.usage.inodes);
             let mut stats = json!({
-                "time": self.time(), "availableBytes": available, "capacityBytes": capacity, "usedBytes": used,
+                "time": self.time, "availableBytes": available, "capacityBytes": capacity, "usedBytes": used,
                 "inodesFree": inodes_free, "inodes": inodes, "inodesUsed": inodes_used, "name": volume.name,
             });
             if let Some(claim) = &volume.claim {
@@ -190,7 +182,7 @@ impl Snapshot<'_> {
         });
         let volumes: Vec<Value> = own.chain(others).collect();
         if !volumes.is_empty() {
-            pod["volume"] = json!(volumes);
+            pod["volume"] = volumes.into();
         }
         pod["ephemeral-storage"] = self.fs(&self.disk, Some(disk.total()));
     }
@@ -203,20 +195,21 @@ impl Snapshot<'_> {
         };
         for (resource, stall) in RESOURCES.into_iter().zip(stalls) {
             if let Some(stall) = stall.filter(|_| resource != "io" || !self.cpu_and_memory_only) {
-                stats[resource]["time"] = json!(self.time());
-                stats[resource]["psi"] = json!({"full": line(stall.full), "some": line(stall.some)});
+                stats[resource]["time"] = json!(self.time);
+                stats[resource]["psi"] =
+                    Value::from_iter([("full", line(stall.full)), ("some", line(stall.some))]);
             }
         }
     }
 
     fn cpu(&self, id: &str, stats: &Stats, age: Duration) -> Value {
         let recent = self.provider.cpu_rates.nano_cores(id, stats.cpu_ns, age);
-        json!({"time": self.time(), "usageNanoCores": recent, "usageCoreNanoSeconds": stats.cpu_ns})
+        json!({"time": self.time, "usageNanoCores": recent, "usageCoreNanoSeconds": stats.cpu_ns})
     }
 
     fn memory(&self, stats: &Stats, limit: Option<u64>) -> Value {
         let mut memory = json!({
-            "time": self.time(), "usageBytes": stats.memory_usage, "workingSetBytes": stats.memory_working_set,
+            "time": self.time, "usageBytes": stats.memory_usage, "workingSetBytes": stats.memory_working_set,
             "rssBytes": stats.memory_rss, "pageFaults": stats.page_faults,
             "majorPageFaults": stats.major_page_faults,
         });
@@ -227,7 +220,7 @@ impl Snapshot<'_> {
     }
 
     fn swap(&self, available: u64, used: u64) -> Value {
-        json!({"time": self.time(), "swapAvailableBytes": available, "swapUsageBytes": used})
+        json!({"time": self.time, "swapAvailableBytes": available, "swapUsageBytes": used})
     }
 
     /// Without `used`, the total usage of the file system.
@@ -238,7 +231,7 @@ impl Snapshot<'_> {
         };
         let used = used.unwrap_or(all);
         json!({
-            "time": self.time(), "availableBytes": disk.available, "capacityBytes": disk.capacity,
+            "time": self.time, "availableBytes": disk.available, "capacityBytes": disk.capacity,
             "usedBytes": used.used_bytes, "inodesFree": disk.inodes_free, "inodes": disk.inodes,
             "inodesUsed": used.inodes,
         })
@@ -251,14 +244,10 @@ impl Snapshot<'_> {
         };
         // The fields of the first interface are repeated at the top level.
         let mut network = all.first().map_or(json!({"name": ""}), one);
-        network["time"] = json!(self.time());
-        network["interfaces"] = json!(all.iter().map(one).collect::<Vec<_>>());
+        network["time"] = json!(self.time);
+        network["interfaces"] = all.iter().map(one).collect();
         network
     }
-}
-
-fn stalls(counters: &Counters) -> [Option<Stall>; 3] {
-    [counters.cpu_stall, counters.memory_stall, counters.io_stall]
 }
 
 /// Timestamp in the API's format.

@@ -1,5 +1,6 @@
 //! Prometheus text format.
 
+use std::borrow::Cow;
 use std::fmt::Write;
 
 /// Text with metric families: a header, then its samples.
@@ -14,15 +15,12 @@ impl Text {
 
     /// `at`: time of the measurement, in milliseconds.
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: f64, at: Option<i64>) {
-        self.0.push_str(name);
-        for (i, (key, value)) in labels.iter().enumerate() {
-            let open = if i == 0 { '{' } else { ',' };
-            // As above.
-            let _ = write!(self.0, "{open}{key}=\"{}\"", escaped(value));
-        }
-        if !labels.is_empty() {
-            self.0.push('}');
-        }
+        self.formatted_sample(name, &self::labels(labels), value, at);
+    }
+
+    /// Like [`Self::sample`], with the result of [`labels`].
+    pub fn formatted_sample(&mut self, name: &str, labels: &str, value: f64, at: Option<i64>) {
+        self.0.extend([name, labels]);
         let _ = write!(self.0, " {value}");
         if let Some(at) = at {
             let _ = write!(self.0, " {at}");
@@ -35,8 +33,23 @@ impl Text {
     }
 }
 
-fn escaped(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+/// Formats the labels of a sample.
+pub fn labels(labels: &[(&str, &str)]) -> String {
+    let mut text = String::with_capacity(labels.iter().map(|(key, value)| key.len() + value.len() + 5).sum());
+    for (key, value) in labels {
+        text.extend([if text.is_empty() { "{" } else { "," }, key, "=\"", &escaped(value), "\""]);
+    }
+    if !labels.is_empty() {
+        text.push('}');
+    }
+    text
+}
+
+fn escaped(value: &str) -> Cow<'_, str> {
+    if memchr::memchr3(b'\\', b'"', b'\n', value.as_bytes()).is_none() {
+        return value.into();
+    }
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n").into()
 }
 
 #[cfg(test)]

@@ -24,16 +24,13 @@ const FAMILIES: [(&str, &str, Value); 7] = [
     ),
 ];
 
-pub async fn volumes(provider: &StatsProvider) -> Vec<u8> {
+pub fn volumes(provider: &StatsProvider) -> Vec<u8> {
     let mut claims: BTreeMap<(String, String), VolumeUsage> = BTreeMap::new();
     let views = provider.workers.views();
-    let pods = || views.iter().filter(|view| view.state.is_live()).map(|view| &view.state.pod);
-    // In parallel, because each pod may wait for storage that does not respond.
-    let stats = futures::future::join_all(pods().map(|pod| provider.volumes.stats(pod))).await;
-    for (pod, volumes) in pods().zip(stats) {
-        for volume in volumes {
-            if let Some(claim) = volume.claim {
-                claims.entry((spec::namespace(pod).to_owned(), claim)).or_insert(volume.usage);
+    for pod in views.iter().filter(|view| view.state.is_live()).map(|view| &view.state.pod) {
+        for volume in provider.storage.latest(spec::uid(pod)).iter().flat_map(|storage| &storage.volumes) {
+            if let Some(claim) = &volume.claim {
+                claims.entry((spec::namespace(pod).to_owned(), claim.clone())).or_insert(volume.usage);
             }
         }
     }

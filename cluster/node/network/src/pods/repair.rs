@@ -68,6 +68,7 @@ impl AttachedPods {
 
     async fn repair_all(&self, kernel: &Kernel, drift_watch: &mut DriftWatch) -> Result<(), KernelError> {
         let pods: Vec<_> = self.0.lock().values().cloned().collect();
+        drift_watch.set_pods(pods.len());
         let mut result = pods.iter().try_for_each(|pod| pod.config.sysctls().override_udev());
         // A list of the kernel may lack an entry if others change while it is read.
         let suspects = damaged(kernel, pods).await?.into_iter().map(|damage| damage.pod).collect();

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -32,6 +33,8 @@ use events::Events;
 
 /// Minimum time between two repairs of a table, and between two comparisons.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum time between two comparisons, for each pod. A comparison reads the links of all pods, and each pod that starts or ends causes one.
+const INTERVAL_PER_POD: Duration = Duration::from_micros(2500);
 /// Time between two comparisons without any event.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before a failed repair is tried again.
@@ -49,6 +52,7 @@ struct Shared {
     /// Parts that are not repaired yet.
     damaged: Mutex<BTreeSet<&'static str>>,
     repairs: IntCounterVec,
+    pods: AtomicU32,
 }
 
 struct Subscriber {
@@ -67,6 +71,7 @@ impl Monitor {
             comparisons: watch::Sender::new(()),
             damaged: Mutex::default(),
             repairs,
+            pods: AtomicU32::new(0),
         }));
         let tables = monitor.clone().follow_tables();
         let routing = monitor.clone().follow_routing(Events::of_routing()?);
@@ -156,7 +161,7 @@ impl Monitor {
         loop {
             let _is_sweep = timeout(SWEEP_INTERVAL, events.routing_changed()).await;
             self.0.comparisons.send_replace(());
-            sleep(MIN_INTERVAL).await;
+            sleep(MIN_INTERVAL.max(INTERVAL_PER_POD * self.0.pods.load(Ordering::Relaxed))).await;
         }
     }
 }
@@ -201,6 +206,11 @@ impl DriftWatch {
     /// Waits for the next [`Alert::Table`]. Cancel safe.
     pub async fn table_changed(&mut self) {
         while self.alert().await != Alert::Table {}
+    }
+
+    /// Reports the number of pods with a link, which paces the comparisons of all parts.
+    pub fn set_pods(&self, count: usize) {
+        self.monitor.0.pods.store(count as u32, Ordering::Relaxed);
     }
 
     /// Reports a difference between the kernel and the part's state.

@@ -1,8 +1,10 @@
 //! Helpers for the tests of several crates: waiting, ports, Debian packages, certificates, the previous release,
-//! tiers, a site behind NAT, and the sandbox in which test programs run.
+//! tiers, images, further machines, a site behind NAT, and the sandbox in which test programs run.
 
 pub mod debian;
+pub mod machine;
 pub mod objects;
+pub mod oci;
 pub mod openssl;
 pub mod ports;
 pub mod releases;

@@ -2,57 +2,17 @@
 //! missing image.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
-use test_support::wait;
+pub use test_support::oci::Registry;
 
 use crate::cluster::support::local::{Cluster, PRIVATE_REGISTRY_PORT, REGISTRY_PORT, text};
-use crate::cluster::support::{oci, tools};
+use crate::cluster::support::oci;
 
 /// htpasswd file with the user `captain` and the password `oar`.
 pub const PASSWORDS: &str = "captain:$2b$04$XJKFep1R9sjwos0FmZG0N.cfiHKUDERHOOdYYnyonb7mNaAKQHj86\n";
 
 /// Name of the imported image.
 pub const BUSYBOX: &str = "docker.io/library/busybox:e2e";
-
-/// Running registry. Killed when dropped.
-pub struct Registry {
-    process: Child,
-}
-
-impl Registry {
-    /// Serves the images in `folder`; `extra` is added to the configuration.
-    pub fn start(folder: &Path, port: u16, extra: &str) -> Registry {
-        Registry::start_on(folder, ([127, 0, 0, 1], port).into(), extra)
-    }
-
-    /// Like [`Registry::start`], on any address. Indented lines of `extra` continue the section `http`.
-    pub fn start_on(folder: &Path, address: std::net::SocketAddr, extra: &str) -> Registry {
-        let configuration = folder.join(format!("{}.yml", address.port()));
-        let text = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp:\n  addr: {address}\n{extra}",
-            folder.display()
-        );
-        std::fs::write(&configuration, text).expect("a file");
-        let process = Command::new(tools::docker_registry())
-            .arg("serve")
-            .arg(&configuration)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the registry runs");
-        wait::until("the registry listens", || std::net::TcpStream::connect(address));
-        Registry { process }
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        // It may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
 
 pub fn import_and_pull(cluster: &Cluster) {
     let image = oci::busybox();

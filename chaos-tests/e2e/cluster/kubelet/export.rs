@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use test_support::machine::{Machine, SERVER};
 use test_support::wait::{check, until};
 
-use super::machine::{Machine, SERVER};
 use crate::cluster::images::BUSYBOX;
 use crate::cluster::support::local::{Cluster, program};
 
@@ -34,7 +34,7 @@ pub fn run() {
     }
     cluster.k("-n box wait --for=condition=Complete job/once --timeout=120s");
     let token = cluster.k("-n box create token default");
-    let machine = Machine::boot(&cluster, 1);
+    let machine = super::boot(&cluster, 1);
     let expected = export(&cluster, &machine);
 
     start(&machine, "kube-apiserver");

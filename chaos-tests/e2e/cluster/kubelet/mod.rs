@@ -2,16 +2,16 @@
 //! those has kube-proxy. These tests run only with `--ignored`: they need `kubeadm`, `kubelet` and `kube-proxy` on the PATH.
 
 mod export;
-mod machine;
 
 use libtest_mimic::Trial;
 use serde_json::json;
+use test_support::machine::{LocalCluster, Machine};
+use test_support::{debian, oci};
 
 use super::images::BUSYBOX;
 use super::security::webhook;
 use super::support::local::Cluster;
 use crate::steps::Group;
-use machine::Machine;
 
 const NODES: [&str; 3] = ["node-1", "kubelet-1", "kubelet-2"];
 const READY_SINCE: &str = r#".status.conditions[?(@.type=="Ready")].lastTransitionTime"#;
@@ -44,15 +44,29 @@ fn require(programs: &[&str]) {
     }
 }
 
+/// Boots a machine with containerd and the image of the tests.
+fn boot(cluster: &Cluster, number: u8) -> Machine {
+    for program in ["containerd", "iptables", "conntrack"] {
+        debian::installed(program, program);
+    }
+    let program = env!("CARGO_BIN_EXE_trireme").into();
+    let local =
+        LocalCluster { program, id: cluster.id(), kubeconfig: cluster.kubeconfig(), port: cluster.port };
+    let machine = Machine::boot(local, cluster.scratch(&format!("kubelet-{number}")), number, None);
+    machine.start_containerd();
+    machine.import(&oci::busybox(), BUSYBOX);
+    machine
+}
+
 /// Starts the cluster, with a web server and its Service for each of [`NODES`], named like the node.
 fn start() -> Mixed {
     require(&["kube-proxy"]);
     let cluster = super::start(&[]);
-    let mixed = Mixed { machines: [1, 2].map(|number| Machine::boot(&cluster, number)), cluster };
+    let mixed = Mixed { machines: [1, 2].map(|number| boot(&cluster, number)), cluster };
     let Mixed { machines: [first, second], cluster } = &mixed;
-    first.join(cluster, "serviceProxy: off");
-    first.start_kube_proxy(cluster);
-    second.join(cluster, "");
+    first.join_with_kubeadm("serviceProxy: off");
+    first.start_kube_proxy();
+    second.join_with_kubeadm("");
     cluster.k("wait --for=condition=Ready node --all --timeout=120s");
     for node in NODES {
         run_pod(
@@ -95,7 +109,7 @@ fn streams_and_usage(cluster: &Cluster) {
     let port = super::support::local::free_port();
     let forward = cluster.k_follow(&format!("-n box port-forward kubelet-1 {port}:80"));
     forward.wait_for(|line| line.contains("Forwarding from 127.0.0.1"));
-    assert_eq!(super::support::oci::http(&format!("127.0.0.1:{port}"), "GET", "/", "text/plain", &[]).0, 200);
+    assert_eq!(oci::http(&format!("127.0.0.1:{port}"), "GET", "/", "text/plain", &[]).0, 200);
     cluster.k_until("top node kubelet-1", |shown| shown.contains("Mi"));
     cluster.k_until("-n box top pod kubelet-1", |shown| shown.contains("Mi"));
     cluster.k_until("get --raw /api/v1/namespaces/box/services/kubelet-1:80/proxy/", |page| {

@@ -7,6 +7,7 @@ pub(crate) mod examples;
 pub(crate) mod kubectl;
 pub(crate) mod load;
 pub(crate) mod local;
-pub(crate) mod oci;
 pub mod tools;
 pub(crate) mod writer;
+
+pub(crate) use test_support::oci;

@@ -1,10 +1,13 @@
-//! Builds an OCI image from a static busybox, and pushes it to a registry over its HTTP API.
+//! Builds an OCI image from a static busybox, runs a registry, and pushes images to it over its HTTP API.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::{Child, Command, Stdio};
 
 use sha2::{Digest, Sha256};
+
+use crate::{debian, wait};
 
 /// Image with one layer.
 pub struct Image {
@@ -26,16 +29,21 @@ pub fn busybox() -> Image {
 
 /// Like [`busybox`], with another default command.
 pub fn with_command(command: &[&str]) -> Image {
-    build(command, None)
+    build(command, None, false)
 }
 
 /// Like [`busybox`], with the content of a directory.
 pub fn with_files(dir: &Path) -> Image {
-    build(&["sh"], Some(dir))
+    build(&["sh"], Some(dir), false)
 }
 
-fn build(command: &[&str], files: Option<&Path>) -> Image {
-    let layer = layer(&crate::cluster::support::tools::busybox(), files);
+/// Like [`with_files`], with a layer in gzip.
+pub fn compressed_with_files(dir: &Path) -> Image {
+    build(&["sh"], Some(dir), true)
+}
+
+fn build(command: &[&str], files: Option<&Path>, is_compressed: bool) -> Image {
+    let mut layer = layer(&debian::busybox(), files);
     let config = serde_json::json!({
         "architecture": "amd64",
         "os": "linux",
@@ -43,11 +51,17 @@ fn build(command: &[&str], files: Option<&Path>) -> Image {
         "rootfs": {"type": "layers", "diff_ids": [digest(&layer)]},
     });
     let config = config.to_string().into_bytes();
+    let mut kind = "application/vnd.oci.image.layer.v1.tar";
+    if is_compressed {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(2));
+        layer = encoder.write_all(&layer).and_then(|()| encoder.finish()).expect("gzip");
+        kind = "application/vnd.oci.image.layer.v1.tar+gzip";
+    }
     let manifest = serde_json::json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": digest(&config), "size": config.len()},
-        "layers": [{"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": digest(&layer), "size": layer.len()}],
+        "layers": [{"mediaType": kind, "digest": digest(&layer), "size": layer.len()}],
     });
     Image { layer, config, manifest: manifest.to_string().into_bytes() }
 }
@@ -138,6 +152,45 @@ impl Image {
     /// Digest of the manifest.
     pub fn digest(&self) -> String {
         digest(&self.manifest)
+    }
+}
+
+/// Running registry. Killed when dropped.
+pub struct Registry {
+    process: Child,
+}
+
+impl Registry {
+    /// Serves the images in `folder`; `extra` is added to the configuration.
+    pub fn start(folder: &Path, port: u16, extra: &str) -> Registry {
+        Registry::start_on(folder, ([127, 0, 0, 1], port).into(), extra)
+    }
+
+    /// Like [`Registry::start`], on any address. Indented lines of `extra` continue the section `http`.
+    pub fn start_on(folder: &Path, address: std::net::SocketAddr, extra: &str) -> Registry {
+        let configuration = folder.join(format!("{}.yml", address.port()));
+        let text = format!(
+            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp:\n  addr: {address}\n{extra}",
+            folder.display()
+        );
+        std::fs::write(&configuration, text).expect("a file");
+        let process = Command::new(debian::program("docker-registry", "docker-registry"))
+            .arg("serve")
+            .arg(&configuration)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("the registry runs");
+        wait::until("the registry listens", || std::net::TcpStream::connect(address));
+        Registry { process }
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 

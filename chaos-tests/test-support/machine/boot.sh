@@ -13,7 +13,7 @@ for path in /var/lib /var/log; do
     mount --bind "$dir$path" "$path"
 done
 mount -t tmpfs tmpfs /run
-rm -rf /etc/kubernetes /etc/cni /etc/trireme /etc/resolv.conf /opt/cni
+rm -rf /etc/kubernetes /etc/cni /etc/containerd /etc/trireme /etc/resolv.conf /opt/cni
 echo "nameserver 192.0.2.53" >/etc/resolv.conf
 # The kubelet would change these settings of the real kernel.
 for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
@@ -28,8 +28,7 @@ while read -r _ root type _; do
     case $type in cgroup | cgroup2) mkdir -p "$root/$cgroup" ;; esac
 done </proc/mounts
 
-mkdir -p /opt/cni/bin /etc/containerd /etc/kubernetes/patches
-cp /usr/lib/cni/loopback /opt/cni/bin/
+mkdir -p /etc/containerd /etc/kubernetes/patches
 cat >/etc/containerd/config.toml <<END
 version = 2
 [plugins."io.containerd.grpc.v1.cri"]
@@ -37,6 +36,8 @@ sandbox_image = "docker.io/library/pause:e2e"
 restrict_oom_score_adj = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "/opt/cni/bin"
+[plugins."io.containerd.grpc.v1.cri".registry]
+config_path = "/etc/containerd/certs.d"
 END
 cat >/etc/kubernetes/patches/kubeletconfiguration+merge.yaml <<END
 cgroupDriver: cgroupfs
@@ -46,7 +47,6 @@ failSwapOn: false
 imageGCHighThresholdPercent: 100
 evictionHard: {nodefs.available: 100Mi}
 END
-containerd >"$dir/containerd.log" 2>&1 &
 echo booted
 
 while sleep 0.5; do

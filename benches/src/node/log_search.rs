@@ -12,8 +12,8 @@ use super::Args;
 
 const PODS: usize = 100;
 /// Each matches one line of each pod, so that all files are read.
-const PATTERNS: [&str; 4] =
-    ["refused", "(?i)connection REFUSED", "timeout|refused|panic", "[0-9]+ failed: [a-z]+"];
+const PATTERNS: [&str; 5] =
+    ["refused", "(?i)connection REFUSED", "timeout|refused|panic", "[0-9]+ failed: [a-z]+", "^level=error"];
 
 pub fn run(args: &Args) -> Result<()> {
     let dir = tempfile::tempdir_in(&args.dir)?;
@@ -33,6 +33,8 @@ pub fn run(args: &Args) -> Result<()> {
         let began = Instant::now();
         let (options, expression) =
             pattern.strip_prefix("(?i)").map_or(("-E", pattern), |rest| ("-Ei", rest));
+        // In the files, a message begins after its time, stream and tag.
+        let expression = &expression.replace('^', " F ");
         let peer =
             Command::new("grep").args([options, expression]).args(&files).env("LC_ALL", "C").output()?.stdout;
         let peer_seconds = began.elapsed().as_secs_f64();
@@ -51,10 +53,14 @@ fn write_log(base: &Path, pod: usize, bytes: usize) -> Result<PathBuf> {
     let mut written = 0;
     let mut number = 0_u64;
     while written < bytes {
-        let outcome = if number == 0 { "failed: connection refused" } else { "served status=200 method=GET" };
+        let (level, outcome) = if number == 0 {
+            ("error", "failed: connection refused")
+        } else {
+            ("info", "served status=200 method=GET")
+        };
         let id = number * 7919 % 100_003;
         let line = format!(
-            "2026-01-01T00:00:00.{number:09}Z stdout F level=info request {id} {outcome} path=/items/{number}\n"
+            "2026-01-01T00:00:00.{number:09}Z stdout F level={level} request {id} {outcome} path=/items/{number}\n"
         );
         file.write_all(line.as_bytes())?;
         (written, number) = (written + line.len(), number + 1);

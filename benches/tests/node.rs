@@ -27,6 +27,10 @@ fn all_node_benchmarks_run() {
         "changed endpoint in use",
         "trireme agent",
         "`refused`",
+        "`^level=error`",
+        "first /metrics/cadvisor",
+        "with Services and policies",
+        "NXDOMAIN",
     ] {
         assert!(
             shown.lines().any(|line| line.starts_with("| ") && line.contains(row)),

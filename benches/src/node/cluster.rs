@@ -1,9 +1,11 @@
 //! Cluster under test, and the processes and directories of the measured node.
 
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
 use super::Args;
@@ -23,7 +25,11 @@ pub struct NodeCluster {
 impl NodeCluster {
     /// Uses the cluster of `--kubeconfig`, or starts a new one.
     pub fn open(args: &Args, program: &Path) -> Result<NodeCluster> {
-        let own = if args.kubeconfig.is_none() { Some(OwnedCluster::up(args, program)?) } else { None };
+        let own = if args.kubeconfig.is_none() {
+            Some(OwnedCluster::up(args, program, "--nodes=1")?)
+        } else {
+            None
+        };
         let kubeconfig = match (&args.kubeconfig, &own) {
             (Some(given), _) => given.clone(),
             (None, Some(own)) => own.dir.path().join("admin.kubeconfig"),
@@ -38,21 +44,22 @@ impl NodeCluster {
 }
 
 /// Cluster started by this program. Removed when dropped.
-struct OwnedCluster {
+pub struct OwnedCluster {
     program: PathBuf,
-    dir: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
+    pub port: u16,
 }
 
 impl OwnedCluster {
-    fn up(args: &Args, program: &Path) -> Result<OwnedCluster> {
+    /// Runs `trireme local up` with these further options.
+    pub fn up(args: &Args, program: &Path, options: &str) -> Result<OwnedCluster> {
         let dir = tempfile::tempdir_in(&args.dir).with_context(|| args.dir.display().to_string())?;
-        let own = OwnedCluster { program: program.to_owned(), dir };
         let port = test_support::ports::free_address().port();
-        let port = port.to_string();
-        let servers = args.servers.to_string();
+        let own = OwnedCluster { program: program.to_owned(), dir, port };
+        let line = format!("local up --servers={} --port={port} {options}", args.servers);
         let begun = std::time::Instant::now();
-        own.trireme(&["local", "up", "--nodes", "1", "--servers", &servers, "--port", &port])?;
-        println!("up with {servers} servers and a node: {:.1} s", begun.elapsed().as_secs_f64());
+        own.trireme(&Vec::from_iter(line.split(' ')))?;
+        println!("{line}: {:.1} s", begun.elapsed().as_secs_f64());
         Ok(own)
     }
 
@@ -134,4 +141,12 @@ pub fn processes() -> Result<Vec<u32>> {
 pub fn command_line(pid: u32) -> String {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&line).into_owned()
+}
+
+/// Runs `work` in the network namespace of a process.
+pub fn in_network_of<T: Send>(pid: u32, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).context("the process has exited")?;
+    let enter = || Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?);
+    std::thread::scope(|scope| scope.spawn(|| enter().and_then(|()| work())).join())
+        .map_err(|_| anyhow!("a thread panicked"))?
 }

@@ -36,7 +36,8 @@ pub async fn run_true(target: &Target, n: usize, pod: &str) -> Result<Duration> 
     let url = format!("wss://{server}{}/{pod}/exec?command=true&stdout=true&stderr=true", objects::pods());
     let mut request = url.into_client_request()?;
     let headers = request.headers_mut();
-    headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("v5.channel.k8s.io"));
+    // containerd has only version 4.
+    headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("v5.channel.k8s.io,v4.channel.k8s.io"));
     if let Some(token) = &target.token {
         headers.insert(AUTHORIZATION, HeaderValue::from_str(&format!("Bearer {token}"))?);
     }

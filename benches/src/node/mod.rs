@@ -16,6 +16,7 @@
 //! | `container_runtime.rs` | container start without a cluster, compared with crun or runc (`oci_runtime.rs`) |
 //! | `logs.rs` | log throughput of a container |
 //! | `service_proxy.rs` | the service proxy with many Services, compared with kube-proxy |
+//! | `machines/` | the node beside a kubelet, with 1,000 pods, and its DNS beside dnsmasq |
 
 mod cluster;
 mod container_runtime;
@@ -25,6 +26,7 @@ mod ingresses;
 mod leftovers;
 mod log_search;
 mod logs;
+mod machines;
 mod oci_runtime;
 mod pod_benchmarks;
 mod pods;
@@ -34,6 +36,7 @@ mod table;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use clap::ValueEnum;
 
 use self::cluster::NodeCluster;
 use self::table::Table;
@@ -69,10 +72,12 @@ pub struct Args {
     /// Services of `proxy`, with 25 endpoints for every three. With the default, kube-proxy occupies the kernel for minutes.
     #[arg(long, value_name = "N", default_value_t = 30_000)]
     services: usize,
+    #[command(flatten)]
+    machines: machines::Options,
 }
 
-/// Benchmark of the node.
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+/// Benchmark of the node. Those up to `Ingresses` share a cluster.
+#[derive(Clone, Copy, PartialEq, PartialOrd, ValueEnum)]
 enum NodeBenchmark {
     /// Starts and deletes one pod at a time.
     Pod,
@@ -92,19 +97,13 @@ enum NodeBenchmark {
     LogSearch,
     /// Changes a Service among 30,000, on a cluster of its own.
     Proxy,
+    /// Times the work of a node at two sizes, compared with a kubelet, containerd and runc.
+    Kubelet,
+    /// Compares the cost of one pod among 1,000 with that among 100.
+    Density,
+    /// Sends queries to the cluster DNS, compared with dnsmasq.
+    Dns,
 }
-
-const ALL: [NodeBenchmark; 9] = [
-    NodeBenchmark::Pod,
-    NodeBenchmark::Exec,
-    NodeBenchmark::Burst,
-    NodeBenchmark::Leftovers,
-    NodeBenchmark::Ingresses,
-    NodeBenchmark::Runtime,
-    NodeBenchmark::Logs,
-    NodeBenchmark::LogSearch,
-    NodeBenchmark::Proxy,
-];
 
 impl Args {
     /// Selects the size for a real run or for a toy run.
@@ -117,16 +116,10 @@ impl Args {
 pub async fn run(args: Args) -> Result<()> {
     println!("{}", crate::store_bench::machine());
     let program = crate::program::locate(args.program.clone())?;
+    let selected =
+        if args.benchmarks.is_empty() { NodeBenchmark::value_variants() } else { &args.benchmarks };
     let (with_cluster, without_cluster): (Vec<NodeBenchmark>, Vec<NodeBenchmark>) =
-        if args.benchmarks.is_empty() { &ALL[..] } else { &args.benchmarks }.iter().partition(|benchmark| {
-            !matches!(
-                benchmark,
-                NodeBenchmark::Runtime
-                    | NodeBenchmark::Logs
-                    | NodeBenchmark::LogSearch
-                    | NodeBenchmark::Proxy
-            )
-        });
+        selected.iter().partition(|benchmark| **benchmark <= NodeBenchmark::Ingresses);
     let mut table = Table::default();
     if !with_cluster.is_empty() {
         let cluster = NodeCluster::open(&args, &program)?;
@@ -138,9 +131,12 @@ pub async fn run(args: Args) -> Result<()> {
             NodeBenchmark::Logs => logs::run(&args, &program, &mut table).await?,
             NodeBenchmark::LogSearch => log_search::run(&args)?,
             NodeBenchmark::Proxy => service_proxy::run(&args, &program).await?,
+            NodeBenchmark::Kubelet => machines::kubelet(&args, &program)?,
+            NodeBenchmark::Density => machines::density(&args, &program)?,
+            NodeBenchmark::Dns => machines::dns(&args, &program)?,
             _ => container_runtime::run(&args, &program, &mut table).await?,
         }
     }
-    println!("\n{table}");
+    print!("{table}");
     Ok(())
 }

@@ -37,10 +37,7 @@ pub async fn run(
                 ),
             },
             NodeBenchmark::Ingresses => super::ingresses::run(args, cluster).await?,
-            NodeBenchmark::Runtime
-            | NodeBenchmark::Logs
-            | NodeBenchmark::LogSearch
-            | NodeBenchmark::Proxy => {}
+            _ => {}
         }
     }
     Ok(())

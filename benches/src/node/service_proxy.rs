@@ -5,18 +5,16 @@
 use std::io::Read;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use http::Method;
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
 use super::Args;
-use super::cluster::NodeCluster;
+use super::cluster::{NodeCluster, in_network_of};
 use crate::connection::client::ApiClient;
 use crate::measure::{Latencies, resident};
 
@@ -197,14 +195,6 @@ fn connection_rate(window: Duration) -> Result<f64> {
         count += u32::from(connect().is_ok());
     }
     Ok(f64::from(count) / begun.elapsed().as_secs_f64())
-}
-
-/// Runs `work` in the network namespace of a process.
-fn in_network_of<T: Send>(pid: u32, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).context("the proxy has exited")?;
-    let enter = || Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?);
-    std::thread::scope(|scope| scope.spawn(|| enter().and_then(|()| work())).join())
-        .map_err(|_| anyhow!("a thread panicked"))?
 }
 
 /// Returns the CPU time of a process with that of its ended children: kube-proxy runs `nft`.

@@ -22,7 +22,7 @@ pub const RUNTIME: Metric =
 pub const LOGS: Metric = Metric { name: "log throughput of one container", unit: " MB/s" };
 
 /// Formats a number with three significant digits, or with all integer digits.
-fn short(figure: f64) -> String {
+pub fn short(figure: f64) -> String {
     let places = if figure.abs() < 10.0 { 2 } else { usize::from(figure.abs() < 100.0) };
     format!("{figure:.places$}")
 }
@@ -43,7 +43,10 @@ impl Table {
 
 impl Display for Table {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| measurement | result |\n|---|---|")?;
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        writeln!(f, "\n| measurement | result |\n|---|---|")?;
         self.0.iter().try_for_each(|row| writeln!(f, "{row}"))
     }
 }

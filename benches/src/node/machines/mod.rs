@@ -18,11 +18,12 @@ mod queries;
 mod results;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use test_support::machine::LocalCluster;
-use test_support::{debian, oci};
+use test_support::{debian, oci, wait};
 
 use self::api::Api;
 use self::node::{Meter, Node};
@@ -135,16 +136,19 @@ pub fn kubelet(args: &Args, program: &Path) -> Result<()> {
 /// Compares the cost of one pod among many with that among a tenth of them.
 pub fn density(args: &Args, program: &Path) -> Result<()> {
     let mut results = Results::default();
-    take_turns(args, program, None, &[false, true], |turn, has_services| {
-        let count = turn.size(100, 2);
-        pods::density(turn, count, has_services)?;
-        let kind = if has_services { "with Services and policies" } else { "plain" };
-        for sample in turn.samples.drain(..) {
-            let size = format!("{}, {kind}", turn.node.side);
-            results.add(&format!("{count} pods"), Sample { size, ..sample });
-        }
-        Ok(())
-    })?;
+    // Each pair of sizes gets new agents, which have kept no memory of an earlier turn.
+    let once = Args { machines: Options { runs: 1, ..args.machines.clone() }, ..args.clone() };
+    for kind in [(false, "plain"), (true, "with Services and policies")].repeat(args.machines.runs.into()) {
+        take_turns(&once, program, None, &[kind], |turn, (has_services, kind)| {
+            let count = turn.size(100, 2);
+            pods::density(turn, count, has_services)?;
+            for sample in turn.samples.drain(..) {
+                let size = format!("{}, {kind}", turn.node.side);
+                results.add(&format!("{count} pods"), Sample { size, ..sample });
+            }
+            Ok(())
+        })?;
+    }
     results.sides.reverse();
     println!("\n{}", results.table());
     Ok(())
@@ -194,11 +198,23 @@ fn take_turns<T: Copy + Sync>(
         nodes.iter().try_for_each(|node| pods::warm_up(&turn(node, 0, 1)))?;
         for (task, run) in tasks.iter().flat_map(|task| (0..args.machines.runs).map(move |run| (task, run))) {
             for (scale, node) in SCALES.iter().flat_map(|scale| nodes.iter().map(|node| (*scale, node))) {
-                // A turn must not pay for the writes of the last one.
-                rustix::fs::syncfs(std::fs::File::open(dir)?)?;
+                settle(&nodes, dir)?;
                 work(&mut turn(node, run, scale), *task).with_context(|| node.last_logs())?;
             }
         }
         Ok(())
     })
+}
+
+/// Waits for the cleanup and the writes of the last turn, so that the next one does not pay for them.
+fn settle(nodes: &[Node], dir: &Path) -> Result<()> {
+    wait::until("each node uses less than a tenth of a core", || {
+        let meters = nodes.iter().map(Meter::start).collect::<Result<Vec<_>>>()?;
+        std::thread::sleep(Duration::from_millis(200));
+        for meter in meters {
+            ensure!(meter.cpu()? < meter.elapsed() / 10.0, "a node is busy");
+        }
+        Ok(())
+    });
+    Ok(rustix::fs::syncfs(std::fs::File::open(dir)?)?)
 }

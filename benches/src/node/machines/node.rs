@@ -104,6 +104,15 @@ impl Node {
         daemons.filter_map(|(pid, _)| proportional(pid).ok()).sum::<u64>() as f64
     }
 
+    /// Returns the CPU time of the node, and of those cgroups that still exist.
+    fn usage(&self, cgroups: impl Iterator<Item = PathBuf>) -> Result<(f64, BTreeMap<PathBuf, f64>)> {
+        // Reading 1,000 cgroups takes a while. The midpoint belongs to the same moment as their average.
+        let before = cpu_seconds(&self.cgroup)?;
+        let parts =
+            cgroups.filter_map(|cgroup| cpu_seconds(&cgroup).ok().map(|used| (cgroup, used))).collect();
+        Ok((before.midpoint(cpu_seconds(&self.cgroup)?), parts))
+    }
+
     pub fn last_logs(&self) -> String {
         let logs = self.machine.try_sh("tail -n 10 ./*.log").unwrap_or_else(|error| error);
         format!("the turn of {} failed. Its logs end with:\n{logs}", self.side)
@@ -113,16 +122,15 @@ impl Node {
 /// Measures elapsed time, and the CPU time of a node without the containers that run from start to end. Both are in seconds.
 pub struct Meter<'a> {
     node: &'a Node,
-    containers: Vec<(PathBuf, f64)>,
+    containers: BTreeMap<PathBuf, f64>,
     total: f64,
     begun: Instant,
 }
 
 impl<'a> Meter<'a> {
     pub fn start(node: &'a Node) -> Result<Meter<'a>> {
-        let used = |cgroup: PathBuf| cpu_seconds(&cgroup).ok().map(|seconds| (cgroup, seconds));
-        let containers = node.containers().into_keys().filter_map(used).collect();
-        Ok(Meter { node, containers, total: cpu_seconds(&node.cgroup)?, begun: Instant::now() })
+        let (total, containers) = node.usage(node.containers().into_keys())?;
+        Ok(Meter { node, containers, total, begun: Instant::now() })
     }
 
     pub fn elapsed(&self) -> f64 {
@@ -130,9 +138,9 @@ impl<'a> Meter<'a> {
     }
 
     pub fn cpu(&self) -> Result<f64> {
-        let total = cpu_seconds(&self.node.cgroup)? - self.total;
-        let used = |(cgroup, before): &(PathBuf, f64)| Some(cpu_seconds(cgroup).ok()? - before);
-        Ok(total - self.containers.iter().filter_map(used).sum::<f64>())
+        let (total, containers) = self.node.usage(self.containers.keys().cloned())?;
+        let used = containers.iter().map(|(cgroup, seconds)| seconds - self.containers[cgroup]);
+        Ok(total - self.total - used.sum::<f64>())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Rows of pods, probes, metrics, Jobs and volumes.
 
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -36,9 +37,9 @@ impl Turn<'_> {
     /// Creates pods, and waits until they are reported as Running.
     pub fn start(&self, pods: &[Value]) -> Result<()> {
         let requests = Vec::from_iter(pods.iter().map(|pod| create("pods", pod)));
+        let names = BTreeSet::from_iter(pods.iter().map(name));
         self.api.send_and_wait(&requests, "pods", pods.len(), |event| {
-            event["object"]["status"]["phase"] == "Running"
-                && pods.iter().any(|pod| name(pod) == name(&event["object"]))
+            event["object"]["status"]["phase"] == "Running" && names.contains(name(&event["object"]))
         })
     }
 

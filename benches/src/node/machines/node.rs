@@ -89,12 +89,15 @@ impl Node {
         found
     }
 
-    /// Returns the cgroup and a process of each running container of the benchmark.
+    /// Returns the cgroup and the shell of each container whose web server runs. A server's own processes come and go.
     pub fn containers(&self) -> BTreeMap<PathBuf, u32> {
-        let servers =
-            self.processes().into_iter().filter(|(pid, _)| command_line(*pid).starts_with("busybox\0httpd"));
-        // The oldest process comes last, and stays in the map.
-        servers.rev().map(|(pid, cgroup)| (cgroup, pid)).collect()
+        let processes = self.processes();
+        let [servers, mut shells] = ["busybox\0httpd", "sh\0-c\0trap"].map(|command| {
+            let found = processes.iter().filter(|(pid, _)| command_line(*pid).starts_with(command));
+            BTreeMap::from_iter(found.map(|(pid, cgroup)| (cgroup.clone(), *pid)))
+        });
+        shells.retain(|cgroup, _| servers.contains_key(cgroup));
+        shells
     }
 
     /// Returns the PSS of all processes outside of those containers, in bytes.

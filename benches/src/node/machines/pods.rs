@@ -105,7 +105,8 @@ fn has_condition(event: &Value, kind: &str) -> bool {
 
 /// Returns the number of TCP connections that the network namespace of a process has accepted.
 fn accepted_connections(pid: u32) -> Result<f64> {
-    let counters = std::fs::read_to_string(format!("/proc/{pid}/net/snmp"))?;
+    let counters =
+        std::fs::read_to_string(format!("/proc/{pid}/net/snmp")).context("a container has ended")?;
     let tcp = counters.lines().rfind(|line| line.starts_with("Tcp:"));
     Ok(tcp.and_then(|line| line.split(' ').nth(6)).context("no PassiveOpens")?.parse()?)
 }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use serde_json::{Value, json};
 
-use crate::serving::ask;
 use crate::support::disk::{Disk, WAIT, delete};
 use crate::support::{Node, container_id, eventually, is_true, shell};
 

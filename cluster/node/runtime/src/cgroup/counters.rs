@@ -215,9 +215,9 @@ mod tests {
             ("memory.limit_in_bytes", "9223372036854771712\n"),
         ]);
         let all = ["cpu", "cpuacct", "memory"].map(str::to_owned).to_vec();
-        let hierarchy = Hierarchy { mount: PathBuf::new(), controllers: all };
+        let hierarchy = Hierarchy { mount: v1.path().into(), controllers: all };
         let mut one = Counters::default();
-        read_v1(&hierarchy, v1.path(), &mut one);
+        read_v1(&hierarchy, &Files::open(v1.path()).expect("open"), Detail::All, &mut one);
         assert_eq!((one.cpu_user_ns, one.cpu_throttled_periods, one.cpu_quota_us), (7, 3, Some(50_000)));
         assert_eq!((one.memory_cache, one.memory_swap, one.memory_limit), (5, 2, None));
 
@@ -232,7 +232,8 @@ mod tests {
             ("memory.pressure", "some avg10=1.25 avg60=0.29 avg300=0.00 total=12\nfull avg10=0.00 total=5\n"),
         ]);
         let mut two = Counters::default();
-        read_v2(v2.path(), Level::Container, &mut two);
+        read_v2(&Files::open(v2.path()).expect("open"), Level::Container, Detail::All, &mut two);
+        assert_eq!((two.stats.cpu_ns, two.stats.memory_usage), (9000, 1));
         assert_eq!((two.cpu_user_ns, two.cpu_throttled_ns, two.cpu_quota_us), (4000, 2000, None));
         assert_eq!((two.memory_limit, two.memory_failures, two.cpu_shares), (Some(4096), 6, 1024));
         assert_eq!((two.io[0].minor, two.io[0].written_bytes, two.io[0].writes), (16, 2, 4));

@@ -69,7 +69,7 @@ impl Group<'_> {
         let used = if self.lacks_accounting() {
             0
         } else {
-            self.counters(crate::Detail::Usage)?.stats.memory_working_set
+            self.counters(crate::status::Detail::Usage)?.stats.memory_working_set
         };
         let memory_limit = resources.memory_limit.filter(|limit| used < *limit);
         let harmless = Resources { memory_limit, ..resources.clone() };

@@ -218,13 +218,13 @@ fn cgroups_work_with_only_cgroup_v2() {
         write_control(&d.layout.hierarchies[0].mount.join("pods/burstable/p/cgroup.procs"), &pid.to_string())
             .expect("move");
     }
-    assert_eq!((group.processes(), group.counters(crate::Detail::Usage).is_ok()), (vec![pid], true));
+    assert_eq!((group.processes(), group.counters(crate::status::Detail::Usage).is_ok()), (vec![pid], true));
     group.destroy(KILL_TIMEOUT).expect("destroy");
     let mut status = 0;
     // SAFETY: the status lives through the call.
     assert_eq!(unsafe { libc::waitpid(pid, &mut status, 0) }, pid);
     assert_eq!(
-        (libc::WTERMSIG(status), group.counters(crate::Detail::Usage).is_err()),
+        (libc::WTERMSIG(status), group.counters(crate::status::Detail::Usage).is_err()),
         (libc::SIGKILL, true)
     );
 }

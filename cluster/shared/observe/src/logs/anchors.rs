@@ -7,7 +7,7 @@ use regex_syntax::ast::{self, AssertionKind, Ast, Span};
 
 /// The tag of a record ends with a space. With the flag `R`, a carriage return also starts a line.
 const BEFORE_TEXT: &str = r"[\x20\r]";
-const LINE_END: &str = "(?:(?m:$)|(?mR:$))";
+const LINE_END: &str = "(?:(?m-R:$)|(?mR:$))";
 
 /// Returns a pattern that matches in each record whose text `pattern` matches, and perhaps in others; `None` if `pattern` does so.
 pub(super) fn for_records(pattern: &str) -> Option<String> {

@@ -54,11 +54,13 @@ pub struct Api {
 
 impl Api {
     pub fn connect(kubeconfig: PathBuf, kubectl: PathBuf) -> Result<Api> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        // Servers close idle connections of HTTP/1. Those of HTTP/2 last while a thread answers their pings.
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let target = Target::from_kubeconfig(&kubeconfig, &[])?;
         runtime.block_on(objects::make_namespace(&target))?;
+        let lasting = target.with_http2();
         let clients =
-            runtime.block_on(try_join_all((0..CONNECTIONS).map(|n| ApiClient::connect(&target, n))))?;
+            runtime.block_on(try_join_all((0..CONNECTIONS).map(|n| ApiClient::connect(&lasting, n))))?;
         Ok(Api { clients: clients.into(), runtime, target, kubeconfig, kubectl })
     }
 

@@ -26,6 +26,7 @@ mod gate;
 mod nodes;
 mod peers;
 pub(crate) mod plan;
+mod pod_index;
 mod rules;
 mod ruleset;
 mod ruling;

@@ -103,7 +103,11 @@ impl PeerChange {
     pub fn record(self, directory: &mut Directory, node_name: &str) -> bool {
         match self {
             PeerChange::Pod(change) => {
-                let is_local = change.both().any(|pod| pod.node_name == node_name);
+                // A lease keeps the labels of a deleted pod, and has those of a new one from the start.
+                let is_local = change.new.as_ref().is_some_and(|pod| {
+                    let is_relabelled = change.old.as_ref().is_some_and(|old| old.labels() != pod.labels());
+                    pod.node_name == node_name && (pod.address.is_some() || is_relabelled)
+                });
                 let remote = change.new.filter(|pod| pod.node_name != node_name && pod.address.is_some());
                 directory.set_pod(&change.key, remote) || is_local
             }

@@ -12,7 +12,10 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use super::cluster_rules::{ClusterPolicy, Tier};
 use super::directory::{Candidate, Directory, Group, Member, NamespaceLabels};
 use super::nodes::NodeIdentity;
-use super::rules::{Action, Direction, Origin, Peers, PodSelector, PortNames, Ports, Rule, rules};
+use super::pod_index::PodIndex;
+use super::rules::{
+    Action, Direction, Namespaces, Origin, Peers, PodSelector, PortNames, Ports, Rule, rules,
+};
 use crate::addresses::family::{Address, Family};
 use crate::addresses::ports::{DNS_PORT, Protocol};
 use crate::addresses::ranges::Ranges;
@@ -107,16 +110,17 @@ pub struct Members {
 /// Returns the plan for the subjects.
 pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
     let mut plan = Plan::default();
-    let is_subject = |lease: &&Lease| inputs.subjects.is_none_or(|uids| uids.contains(&lease.uid));
-    let mut subjects = Subjects::new();
-    for pod in inputs.leases.iter().filter(is_subject).filter_map(|lease| candidate(lease, inputs.family)) {
-        subjects.entry(pod.namespace).or_default().push(pod);
-    }
+    let index = |uids: Option<&BTreeSet<String>>| {
+        let leases = inputs.leases.iter().filter(|lease| uids.is_none_or(|uids| uids.contains(&lease.uid)));
+        PodIndex::new(leases.filter_map(|lease| candidate(lease, inputs.family)).collect())
+    };
+    let (local, only_subjects) = (index(None), inputs.subjects.map(|uids| index(Some(uids))));
+    let subjects = only_subjects.as_ref().unwrap_or(&local);
     let mut chains = Chains::default();
     for direction in Direction::BOTH {
-        chains.add_tier(Tier::Admin, direction, inputs, &subjects, &directory.namespaces);
-        chains.add_policies(direction, inputs, &subjects);
-        chains.add_tier(Tier::Baseline, direction, inputs, &subjects, &directory.namespaces);
+        chains.add_tier(Tier::Admin, direction, inputs, subjects, &directory.namespaces);
+        chains.add_policies(direction, inputs, subjects);
+        chains.add_tier(Tier::Baseline, direction, inputs, subjects, &directory.namespaces);
     }
     for ((direction, address), of_pod) in chains.pods.iter().filter(|((d, _), _)| *d == Direction::Egress) {
         for protocol in DNS_PROTOCOLS {
@@ -141,7 +145,7 @@ pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
     plan.pods = chains.pods;
     for set in plan.policies.values().flatten().flat_map(|filter| filter.peer.iter().chain(&filter.port)) {
         if !plan.sets.contains_key(set) {
-            plan.sets.insert(set.clone(), members(set, inputs, directory));
+            plan.sets.insert(set.clone(), members(set, &local, directory));
         }
     }
     directory.retain_groups(|group| {
@@ -149,9 +153,6 @@ pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
     });
     plan
 }
-
-/// Pods by namespace.
-type Subjects<'a> = BTreeMap<&'a str, Vec<Candidate<'a>>>;
 
 /// Chains of pods, and their rules.
 #[derive(Default)]
@@ -172,13 +173,14 @@ impl Chains {
         self.rules.entry((direction, chain)).or_insert_with(rules);
     }
 
-    fn add_policies(&mut self, direction: Direction, inputs: &Inputs, subjects: &Subjects) {
+    fn add_policies(&mut self, direction: Direction, inputs: &Inputs, subjects: &PodIndex) {
         for policy in inputs.policies {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
-            let (Some(spec), Some(pods)) = (&policy.spec, subjects.get(namespace)) else { continue };
-            let Some(rules) = rules(namespace, spec, direction) else { continue };
+            let Some(spec) = &policy.spec else { continue };
             let selector = spec.pod_selector.as_ref().map(LabelSelector::from_typed).unwrap_or_default();
-            for pod in pods.iter().filter(|pod| selector.matches_labels(pod.labels)) {
+            let pods = subjects.select(Some(namespace), &selector);
+            let Some(rules) = pods.first().and_then(|_| rules(namespace, spec, direction)) else { continue };
+            for pod in &pods {
                 self.add(direction, pod, Chain::Policy(ObjectKey::from_object(&**policy)), || rules.clone());
             }
         }
@@ -189,12 +191,12 @@ impl Chains {
         tier: Tier,
         direction: Direction,
         inputs: &Inputs,
-        subjects: &Subjects,
+        subjects: &PodIndex,
         namespaces: &NamespaceLabels,
     ) {
         let policies =
             inputs.cluster_policies.iter().filter(|p| p.tier == tier && !p.rules(direction).is_empty());
-        for pod in subjects.values().flatten() {
+        for pod in &subjects.pods {
             if self.pods.get(&(direction, pod.address)).is_some_and(|chains| isolates(chains)) {
                 continue;
             }
@@ -293,15 +295,24 @@ fn port_sets(ports: &Ports, peers: Option<&Peers>, direction: Direction, family:
 }
 
 /// Pods of this node come from its leases, so that they are members before their status has an address.
-fn members(set: &Set, inputs: &Inputs, directory: &mut Directory) -> Members {
-    let pods = inputs.leases.iter().filter_map(|lease| candidate(lease, inputs.family));
+fn members(set: &Set, local: &PodIndex, directory: &mut Directory) -> Members {
+    let select = |selector: &PodSelector| match &selector.namespaces {
+        Namespaces::Named(name) => local.select(Some(name), &selector.labels),
+        Namespaces::Matching(_) => local.select(None, &selector.labels),
+    };
     match set {
         Set::Addresses(_) | Set::Ports(_) => Members::default(),
-        Set::LocalPorts(names) => {
-            Members { local: pods.flat_map(|pod| pod.named_ports(names)).collect(), remote: Arc::default() }
-        }
+        Set::LocalPorts(names) => Members {
+            local: local.pods.iter().flat_map(|pod| pod.named_ports(names)).collect(),
+            remote: Arc::default(),
+        },
         Set::Pods(group) => Members {
-            local: pods.flat_map(|pod| directory.namespaces.members(group, pod)).collect(),
+            local: group
+                .selectors
+                .iter()
+                .flat_map(select)
+                .flat_map(|pod| directory.namespaces.members(group, pod))
+                .collect(),
             remote: directory.resolve(group),
         },
     }

@@ -33,7 +33,7 @@ use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::{Handle, LinkUnspec, MulticastGroup, NeighbourMessageBuilder};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 
 use crate::addresses::family::{Address, Family};
 use netlink::{MissingFeature, RequestError};
@@ -46,6 +46,10 @@ pub const NODE_LINK_PREFIX: &str = "trp";
 
 /// Timeout for a link's carrier. It usually takes milliseconds; the kernel may delay it by up to a second.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Requests that wait for their reply on one socket, beside one dump. The kernel drops the replies that do not fit into its
+/// buffer, which takes about 90, and their requests would wait for ever.
+const MAX_REQUESTS: usize = 16;
 
 /// Failure of a request to the kernel.
 #[derive(Debug, thiserror::Error)]
@@ -113,6 +117,7 @@ pub struct Kernel {
     handle: Handle,
     /// Held while objects are listed: the kernel refuses a second dump on the same socket with EBUSY.
     dump: Arc<Mutex<()>>,
+    requests: Arc<Semaphore>,
 }
 
 impl Kernel {
@@ -120,7 +125,14 @@ impl Kernel {
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         tokio::spawn(connection);
-        Ok(Self { handle, dump: Arc::default() })
+        Ok(Self { handle, dump: Arc::default(), requests: Arc::new(Semaphore::new(MAX_REQUESTS)) })
+    }
+
+    /// Runs a request that is not a dump, within [`MAX_REQUESTS`]. It must not be sent before its first poll.
+    async fn in_turn<T>(&self, request: impl Future<Output = T>) -> T {
+        // The semaphore is never closed.
+        let _permit = self.requests.acquire().await;
+        request.await
     }
 
     /// Waits until a link that is up has a queueing discipline: the kernel attaches it asynchronously, and
@@ -150,8 +162,8 @@ impl Kernel {
     }
 
     pub async fn link(&self, name: &str) -> Result<Option<LinkMessage>, KernelError> {
-        let mut found = self.handle.link().dump().match_name(name).execute();
-        match found.try_next().await {
+        let find = async { self.handle.link().dump().match_name(name).execute().try_next().await };
+        match self.in_turn(find).await {
             Ok(link) => Ok(link),
             Err(e) if errno(&e) == Some(libc::ENODEV) => Ok(None),
             Err(e) => Err(request("find a link")(e)),
@@ -212,16 +224,19 @@ impl Kernel {
 
     pub async fn add_link(&self, link: LinkMessage) -> Result<(), KernelError> {
         let kind = link_kind(&link);
-        self.handle.link().add(link).execute().await.map_err(|error| match (errno(&error), kind) {
-            (Some(libc::EOPNOTSUPP), Some(kind)) => {
-                KernelError::Missing(MissingFeature::of_module(&format!("links of the type {kind}"), &kind))
+        self.in_turn(self.handle.link().add(link).execute()).await.map_err(|error| {
+            match (errno(&error), kind) {
+                (Some(libc::EOPNOTSUPP), Some(kind)) => KernelError::Missing(MissingFeature::of_module(
+                    &format!("links of the type {kind}"),
+                    &kind,
+                )),
+                _ => request("create a link")(error),
             }
-            _ => request("create a link")(error),
         })
     }
 
     pub async fn set_link(&self, link: LinkMessage) -> Result<(), KernelError> {
-        self.handle.link().set(link).execute().await.map_err(request("change a link"))
+        self.in_turn(self.handle.link().set(link).execute()).await.map_err(request("change a link"))
     }
 
     /// Sets the loopback interface up. Returns its index.
@@ -233,7 +248,7 @@ impl Kernel {
 
     /// Deletes a link; succeeds if it does not exist.
     pub async fn delete_link(&self, index: u32) -> Result<(), KernelError> {
-        match self.handle.link().del_ifindex(index).execute().await {
+        match self.in_turn(self.handle.link().del_ifindex(index).execute()).await {
             Err(e) if errno(&e) == Some(libc::ENODEV) => Ok(()),
             result => result.map_err(request("delete a link")),
         }
@@ -255,7 +270,7 @@ impl Kernel {
             lifetimes.ifa_valid = u32::MAX;
             message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
         }
-        add.execute().await.map_err(request("add an address"))
+        self.in_turn(add.execute()).await.map_err(request("add an address"))
     }
 
     /// Adds or renews an address without a subnet, which the kernel removes after `lifetime`. It is not chosen as source
@@ -271,7 +286,7 @@ impl Kernel {
         lifetimes.ifa_valid = lifetime.as_secs().try_into().unwrap_or(u32::MAX);
         add.message_mut().attributes.push(AddressAttribute::CacheInfo(lifetimes));
         add.message_mut().header.flags = AddressHeaderFlags::NoDad;
-        add.execute().await.map_err(request("add an address"))
+        self.in_turn(add.execute()).await.map_err(request("add an address"))
     }
 
     /// Removes an address from a link; succeeds if it does not exist.
@@ -280,7 +295,7 @@ impl Kernel {
             if address_of(&message) != Some(address) {
                 continue;
             }
-            match self.handle.address().del(message).execute().await {
+            match self.in_turn(self.handle.address().del(message).execute()).await {
                 Err(e) if errno(&e) != Some(libc::EADDRNOTAVAIL) => {
                     return Err(request("delete an address")(e));
                 }
@@ -306,10 +321,7 @@ impl Kernel {
 
     /// Adds a permanent neighbour entry, which maps an address to a MAC address.
     pub async fn add_neighbour(&self, index: u32, address: IpAddr, mac: [u8; 6]) -> Result<(), KernelError> {
-        self.handle
-            .neighbour()
-            .replace(permanent_entry(index, address, mac).build())
-            .execute()
+        self.in_turn(self.handle.neighbour().replace(permanent_entry(index, address, mac).build()).execute())
             .await
             .map_err(request("add a neighbour"))
     }
@@ -318,10 +330,7 @@ impl Kernel {
     pub async fn add_forwarding(&self, index: u32, mac: [u8; 6], node: IpAddr) -> Result<(), KernelError> {
         let entry =
             permanent_entry(index, node, mac).family(AddressFamily::Bridge).flags(NeighbourFlags::Own);
-        self.handle
-            .neighbour()
-            .replace(entry.build())
-            .execute()
+        self.in_turn(self.handle.neighbour().replace(entry.build()).execute())
             .await
             .map_err(request("add a forwarding entry"))
     }
@@ -349,7 +358,7 @@ impl Kernel {
 
     /// Deletes a neighbour or forwarding entry; succeeds if it does not exist.
     pub async fn delete_neighbour(&self, neighbour: NeighbourMessage) -> Result<(), KernelError> {
-        match self.handle.neighbour().del(neighbour).execute().await {
+        match self.in_turn(self.handle.neighbour().del(neighbour).execute()).await {
             Err(e) if errno(&e) == Some(libc::ENOENT) => Ok(()),
             result => result.map_err(request("delete a neighbour")),
         }
@@ -357,12 +366,12 @@ impl Kernel {
 
     /// Adds a route, or replaces the one to the same destination.
     pub async fn add_route(&self, route: RouteMessage) -> Result<(), KernelError> {
-        self.handle.route().replace(route).execute().await.map_err(request("add a route"))
+        self.in_turn(self.handle.route().replace(route).execute()).await.map_err(request("add a route"))
     }
 
     /// Deletes a route; succeeds if it does not exist.
     pub async fn delete_route(&self, route: RouteMessage) -> Result<(), KernelError> {
-        match self.handle.route().del(route).execute().await {
+        match self.in_turn(self.handle.route().del(route).execute()).await {
             Err(e) if errno(&e) == Some(libc::ESRCH) => Ok(()),
             result => result.map_err(request("delete a route")),
         }
@@ -501,6 +510,16 @@ fn errno(error: &rtnetlink::Error) -> Option<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn each_of_many_requests_gets_its_reply() {
+        let kernel = Kernel::open().unwrap();
+        let requests = Vec::from_iter((0..2000).map(|_| kernel.link("lo")));
+        let all = futures::stream::FuturesUnordered::from_iter(requests).try_collect::<Vec<_>>();
+        let links =
+            tokio::time::timeout(Duration::from_secs(60), all).await.expect("a reply is lost").unwrap();
+        assert_eq!(links.iter().flatten().count(), 2000);
+    }
 
     #[tokio::test]
     async fn tasks_can_list_at_the_same_time() {

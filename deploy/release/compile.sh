@@ -30,6 +30,8 @@ case $1 in
 esac
 if [ "${2:-}" = --instrument ]; then
     flags="$flags -C profile-generate=$3"
+    # The counters are in the crates already. Optimising the whole program would take longer than it saves.
+    link_flags="$link_flags -C opt-level=0"
 elif [ "${2:-}" = --profile ]; then
     # Named by its content: cargo would not notice that a file was replaced by an older one.
     profile=$target_dir/pgo/$(sha256sum <"$3" | cut -d' ' -f1)

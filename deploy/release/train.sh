@@ -38,12 +38,12 @@ benchmark() {
     "$profdata" merge --sparse --output "$(mktemp "$work/XXXXXX.part")" "$counters"/*.profraw
 }
 
+# Without `api charts`: `pairs` judges the profile with those requests.
 benchmark api --seconds 6 get list update create create-one
 benchmark api --seconds 2 --audit metadata get update create
 benchmark scale watches --connections 30 --writes 300
 benchmark api --seconds 3 --http2 get update watch operator
 benchmark api --seconds 3 --http2 --protobuf get list update create watch operator
-benchmark api --seconds 2 --audit metadata --listed-pods 300 charts
 benchmark scheduler api --nodes 300 --steady-seconds 2 --pods 600 basic applications affinity anti-affinity spreading csi-limits daemon-set churn
 # Only the restart and the join count: the server that creates the objects is killed.
 benchmark scale objects --objects 100000 --seconds 1

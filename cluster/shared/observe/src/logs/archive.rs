@@ -20,9 +20,10 @@ use tokio::task::spawn_blocking;
 
 use super::files::{NodeLogs, read_backwards};
 use super::query::Query;
+use super::records::time_of;
 use super::results::{Newest, Source, time_text};
 use super::retention::entries;
-use super::scan::{Scanner, time_of};
+use super::scan::Scanner;
 
 pub(super) const HOUR_MS: i64 = 3_600_000;
 /// Size of the text at which a segment ends, in bytes.

@@ -12,9 +12,10 @@ use jiff::Timestamp;
 use memchr::{memchr_iter, memrchr};
 
 use super::query::Query;
+use super::records::{is_partial, time_of};
 use super::results::{Labels, Newest, Source, time_text};
 use super::retention::{self, entries};
-use super::scan::{Scanner, time_of};
+use super::scan::Scanner;
 
 /// Sizes of the first read of a file, and of later ones, in bytes. Most searches need only the end of a file.
 const BLOCK_BYTES: [u64; 2] = [64 << 10, 1 << 20];
@@ -166,10 +167,13 @@ pub(super) fn read_backwards(file: &File, mut visit: impl FnMut(&[u8]) -> Contro
     Ok(())
 }
 
-/// Returns the start of the first line whose time differs from that of the complete line before it.
+/// Returns the start of the first record that follows the end of a line with another time.
 fn first_new_time(bytes: &[u8]) -> Option<usize> {
     let mut starts =
         memchr_iter(b'\n', bytes).map(|newline| newline + 1).filter(|start| *start < bytes.len());
-    let first = time_of(&bytes[starts.next()?..]);
-    starts.find(|start| first.is_none() || time_of(&bytes[*start..]) != first)
+    let mut previous = &bytes[starts.next()?..];
+    starts.find(|start| {
+        let before = std::mem::replace(&mut previous, &bytes[*start..]);
+        !is_partial(before) && time_of(before).is_none_or(|time| time_of(previous) != Some(time))
+    })
 }

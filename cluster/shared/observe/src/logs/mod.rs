@@ -1,7 +1,7 @@
 //! Search in the logs of containers. There is no index: files are read backwards until a search has enough lines.
 //!
 //! - `query.rs` the parameters of a search; `results.rs` its newest lines
-//! - `scan.rs` finds lines in a block of text; `files.rs` reads the log directories of a node
+//! - `records.rs` the format of the files; `scan.rs` finds lines in a block of text; `files.rs` reads the log directories of a node
 //! - `retention.rs` keeps the logs of removed pods and containers
 //! - `archive.rs` copies new lines to a directory or bucket, and searches there; `merge.rs` merges its small files
 
@@ -10,6 +10,7 @@ pub mod archive;
 mod files;
 pub mod merge;
 mod query;
+mod records;
 mod results;
 pub mod retention;
 mod scan;

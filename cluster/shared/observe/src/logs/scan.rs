@@ -1,4 +1,4 @@
-//! Finds lines in a block of complete CRI records (`TIME STREAM TAG TEXT`).
+//! Finds lines in a block of complete CRI records.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -7,20 +7,11 @@ use memchr::{memchr, memrchr};
 use regex::bytes::Regex;
 
 use super::query::Query;
+use super::records::{HEAD_LEN, TIME_LEN, join_lines, time_of};
 use super::results::{Entry, Newest, Source, time_text};
 
-const TIME_LEN: usize = "2026-01-02T03:04:05.000000006Z".len();
-/// Length of time, stream and tag.
-const HEAD_LEN: usize = TIME_LEN + " stdout F ".len();
 /// Size of the text that is searched between two looks at the clock, in bytes. Some patterns are very slow.
 const SLICE_BYTES: usize = 16 << 10;
-
-/// Returns the time of the record at the start of `bytes`; `None` if there is none.
-pub(super) fn time_of(bytes: &[u8]) -> Option<&str> {
-    let (time, rest) = bytes.get(..HEAD_LEN)?.split_at(TIME_LEN);
-    let is_record = time.ends_with(b"Z") && (rest.starts_with(b" stdout ") || rest.starts_with(b" stderr "));
-    std::str::from_utf8(time).ok().filter(|_| is_record)
-}
 
 pub(super) struct Scanner<'q> {
     pattern: Option<&'q Regex>,
@@ -50,6 +41,7 @@ impl<'q> Scanner<'q> {
 
     /// Adds the matching lines of a block. It must not begin or end between lines of the same time.
     pub fn scan(&self, block: &[u8], source: &Source, results: &mut Newest) {
+        let block = &*join_lines(block);
         let mut found: Vec<(Range<usize>, u32)> = Vec::new();
         for line in self.candidates(block) {
             let Some(time) = time_of(&block[line.clone()]) else { continue };

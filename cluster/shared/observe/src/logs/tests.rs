@@ -123,6 +123,48 @@ fn lines_keep_their_order_across_blocks() {
 }
 
 #[test]
+fn a_line_of_several_records_is_searched_whole() {
+    let node = Node::new();
+    let write = |records: &[String]| {
+        let lines =
+            records.iter().zip(10..).map(|(record, second)| format!("{:.9} {record}\n", time(second)));
+        fs::write(node.logs.base.join("shop_db_2/sql/0.log"), lines.collect::<String>()).unwrap();
+    };
+    let records = [
+        "stdout P a NEE",
+        "stderr P other ",
+        "stdout P DLE ",
+        "stderr F stream",
+        "stdout F ERR",
+        "stdout P open",
+    ];
+    write(&records.map(str::to_owned));
+    for (parameters, expected) in [
+        ("", "open|a NEEDLE ERR|other stream"),
+        ("pattern=NEEDLE", "a NEEDLE ERR"),
+        ("pattern=^a.*ERR$", "a NEEDLE ERR"),
+        ("pattern=^ERR", ""),
+        ("since=2023-11-14T23:00:13Z", "open|a NEEDLE ERR"),
+    ] {
+        assert_eq!(node.search(&format!("pod=db&{parameters}")), expected, "{parameters}");
+    }
+
+    // 3 MB, so that blocks would begin within lines.
+    let middle = format!("stdout P {}", "x".repeat(16 << 10));
+    let line = |records: usize| {
+        let mut line = vec![middle.clone(); records];
+        line[0] = "stdout P begin".to_owned();
+        line[records - 1] = "stdout F end".to_owned();
+        line
+    };
+    write(&vec![line(16); 13].concat());
+    let whole = format!("begin{}end", "x".repeat(14 * (16 << 10)));
+    assert!(node.search("pod=db") == vec![whole; 13].join("|"));
+    write(&line(17));
+    assert_eq!(node.search("pod=db&pattern=^(begin|end)$"), "end|begin");
+}
+
+#[test]
 fn control_characters_count_with_their_size_in_a_response() {
     let node = Node::new();
     let text = "\x01".repeat(16 << 10);

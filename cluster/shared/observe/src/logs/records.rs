@@ -1,0 +1,55 @@
+//! CRI records (`TIME STREAM TAG TEXT`). A line of more than 16 KiB has several: all but the last are tagged `P`.
+
+use std::borrow::Cow;
+
+use memchr::memmem;
+
+pub(super) const TIME_LEN: usize = "2026-01-02T03:04:05.000000006Z".len();
+/// Length of time and stream.
+const STREAM_END: usize = TIME_LEN + " stdout".len();
+/// Length of time, stream and tag.
+pub(super) const HEAD_LEN: usize = STREAM_END + " F ".len();
+/// Number of records of the longest line that is joined. It bounds the time that a slow pattern needs for one line.
+const MAX_RECORDS: usize = 16;
+
+/// Returns the time of the record at the start of `bytes`; `None` if there is none.
+pub(super) fn time_of(bytes: &[u8]) -> Option<&str> {
+    let (time, rest) = bytes.get(..HEAD_LEN)?.split_at(TIME_LEN);
+    let is_record = time.ends_with(b"Z") && (rest.starts_with(b" stdout ") || rest.starts_with(b" stderr "));
+    std::str::from_utf8(time).ok().filter(|_| is_record)
+}
+
+/// Returns whether `bytes` begins with a record that does not end its line.
+pub(super) fn is_partial(bytes: &[u8]) -> bool {
+    time_of(bytes).is_some() && bytes[STREAM_END..].starts_with(b" P ")
+}
+
+/// Returns the block with one record for each finished line, at the place and time of the line's end: a reader that
+/// asks for newer lines must still get it. The records of unfinished lines, and of too long ones, stay as they are.
+pub(super) fn join_lines(block: &[u8]) -> Cow<'_, [u8]> {
+    let mut starts = memmem::find_iter(block, b" P ").filter_map(|tag| tag.checked_sub(STREAM_END));
+    if !starts.any(|start| is_partial(&block[start..])) {
+        return Cow::Borrowed(block);
+    }
+    let mut pieces: Vec<&[u8]> = Vec::new();
+    // For each stream, the indexes of the partial records of its current line.
+    let mut streams: [Vec<usize>; 2] = Default::default();
+    for mut record in block.split_inclusive(|byte| *byte == b'\n') {
+        if time_of(record).is_some() {
+            let partial = &mut streams[usize::from(record[TIME_LEN..].starts_with(b" stderr"))];
+            if is_partial(record) {
+                partial.push(pieces.len());
+            } else if partial.len() >= MAX_RECORDS {
+                partial.clear();
+            } else {
+                pieces.push(record.split_off(..HEAD_LEN).unwrap_or_default());
+                for index in partial.drain(..) {
+                    let earlier = std::mem::take(&mut pieces[index]);
+                    pieces.push(&earlier[HEAD_LEN..earlier.len() - 1]);
+                }
+            }
+        }
+        pieces.push(record);
+    }
+    Cow::Owned(pieces.concat())
+}

@@ -168,6 +168,8 @@ async fn numbers(node: &Node) {
     let summary = get_with(node, "/stats/summary", "ephemeral-storage").await;
     let summary: Value = serde_json::from_str(&summary).unwrap();
     assert_eq!(summary["node"]["nodeName"], "n1");
+    let runtime = &summary["node"]["runtime"];
+    assert_eq!(runtime["containerFs"]["usedBytes"], runtime["imageFs"]["usedBytes"]);
     let pod = summary["pods"].as_array().unwrap().iter().find(|p| p["podRef"]["name"] == "p").unwrap();
     for path in [
         "/cpu/usageNanoCores",

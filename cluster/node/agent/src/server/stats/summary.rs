@@ -109,7 +109,8 @@ impl Snapshot<'_> {
         };
         let image_fs = self.fs(&image_disk, Some(FsUsage { used_bytes: images, inodes: 0 }));
         node["fs"] = self.fs(&self.disk, None);
-        node["runtime"] = json!({"imageFs": image_fs, "containerFs": self.fs(&image_disk, None)});
+        // A kubelet also repeats the figures of the images if containers are on the same file system.
+        node["runtime"] = json!({"imageFs": image_fs, "containerFs": image_fs});
         node["rlimit"] = json!({"time": self.time, "maxpid": m.max_processes, "curproc": m.processes});
         node["network"] = self.network(&interfaces("self"));
         node

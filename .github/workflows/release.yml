@@ -9,10 +9,45 @@ defaults:
   run:
     shell: bash
 jobs:
+  # Not in a container, because the benchmarks start a cluster.
+  train:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Compare the tag with the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Install the tools
+        run: |
+          rustup toolchain install 1.100 --profile minimal --component llvm-tools
+          sudo apt-get update
+          sudo apt-get install --yes nginx-light haproxy wrk
+      - name: Add swap for the 17 GB that the link of the instrumented program needs
+        run: |
+          sudo fallocate --length 8G /mnt/train.swap
+          sudo chmod 600 /mnt/train.swap
+          sudo mkswap /mnt/train.swap
+          sudo swapon /mnt/train.swap
+      - name: Record the profile
+        run: |
+          sudo git config --system --add safe.directory "$PWD"
+          sudo env PATH="$PATH" RUSTUP_HOME="$HOME/.rustup" RUSTUP_TOOLCHAIN=1.100 deploy/release/train.sh amd64.pgo.tgz
+      - uses: actions/upload-artifact@v4
+        with:
+          name: profile
+          path: amd64.pgo.tgz
+          if-no-files-found: error
+
   build:
+    needs: train
     strategy:
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        include:
+          - runner: ubuntu-24.04
+            files: amd64=target/amd64.pgo.tgz
+          - runner: ubuntu-24.04-arm
+            files: arm64
     runs-on: ${{ matrix.runner }}
     # The program links Debian's glibc, which the SBOM names.
     container: rust:1.100-bookworm
@@ -20,12 +55,14 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Compare the tag with the version
-        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: actions/download-artifact@v4
+        with:
+          name: profile
+          path: target
       - name: Build the release files
         run: |
           git config --global --add safe.directory "$PWD"
-          deploy/release/build.sh
+          deploy/release/build.sh ${{ matrix.files }}
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -49,6 +86,7 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
+          pattern: ubuntu-*
           merge-multiple: true
       - name: Publish the image for both architectures
         id: image

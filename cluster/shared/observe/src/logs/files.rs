@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use memchr::{memchr_iter, memrchr};
 
 use super::query::Query;
-use super::records::{is_partial, time_of};
+use super::records::{can_split, time_of};
 use super::results::{Labels, Newest, Source, time_text};
 use super::retention::{self, entries};
 use super::scan::Scanner;
@@ -167,13 +167,13 @@ pub(super) fn read_backwards(file: &File, mut visit: impl FnMut(&[u8]) -> Contro
     Ok(())
 }
 
-/// Returns the start of the first record that follows the end of a line with another time.
+/// Returns the start of the first record that can begin a block, and whose time differs from that of the record before it.
 fn first_new_time(bytes: &[u8]) -> Option<usize> {
     let mut starts =
         memchr_iter(b'\n', bytes).map(|newline| newline + 1).filter(|start| *start < bytes.len());
     let mut previous = &bytes[starts.next()?..];
     starts.find(|start| {
         let before = std::mem::replace(&mut previous, &bytes[*start..]);
-        !is_partial(before) && time_of(before).is_none_or(|time| time_of(previous) != Some(time))
+        time_of(before).is_none_or(|time| time_of(previous) != Some(time)) && can_split(before, previous)
     })
 }

@@ -4,12 +4,16 @@ use api::formats::pattern::{self, Dialect};
 use api::selector::{LabelSelector, check_requirements};
 use jiff::Timestamp;
 use regex::bytes::Regex;
+use regex_syntax::hir::{Hir, HirKind};
 
 use super::results::{Source, time_text};
 
 const DEFAULT_LIMIT: usize = 200;
 /// Maximum number of lines that one search returns.
 pub const MAX_LIMIT: usize = 5000;
+/// Size of the largest pattern that is matched against joined lines. A match cannot be interrupted, and can take a step for each
+/// node and byte. At this size, the longest line takes no longer than one record with the largest pattern: about 5 s.
+const MAX_PATTERN_NODES: usize = 800;
 /// Number of characters of a parameter that an error quotes.
 const QUOTED_CHARS: usize = 100;
 
@@ -30,6 +34,8 @@ pub struct Query {
     pub(super) pattern: Option<Regex>,
     /// Finds the candidates for `pattern` in a whole block, which is much faster than a search in each line.
     pub(super) block_pattern: Option<Regex>,
+    /// The pattern exceeds [`MAX_PATTERN_NODES`].
+    pub(super) is_complex: bool,
 }
 
 impl Query {
@@ -56,6 +62,7 @@ impl Query {
             labels: selector("")?,
             pattern: None,
             block_pattern: None,
+            is_complex: false,
         };
         let mut source = None;
         for (name, value) in parameters.into_iter().filter(|(_, value)| !value.is_empty()) {
@@ -87,6 +94,8 @@ impl Query {
         if let Some(source) = source {
             let compiled = pattern::compile(source, Dialect::LogSearch);
             query.pattern = Some(compiled.map_err(|error| invalid("pattern", source, &error.to_string()))?);
+            let tree = regex_syntax::ParserBuilder::new().utf8(false).build().parse(source);
+            query.is_complex = !tree.is_ok_and(|tree| count_nodes(&tree) <= MAX_PATTERN_NODES);
             query.block_pattern = match super::anchors::for_records(source) {
                 // It may exceed a limit.
                 Some(rewritten) => pattern::compile(&rewritten, Dialect::LogSearch).ok(),
@@ -129,4 +138,14 @@ impl Query {
 fn invalid(name: &str, value: &str, reason: &str) -> String {
     let quoted: String = value.chars().take(QUOTED_CHARS).collect();
     format!("invalid {name} {quoted:?}{}: {reason}", if quoted.len() < value.len() { "..." } else { "" })
+}
+
+/// Returns the number of nodes of a pattern, with each repetition and literal expanded.
+fn count_nodes(tree: &Hir) -> usize {
+    let children = tree.kind().subs().iter().map(count_nodes).fold(1, usize::saturating_add);
+    match tree.kind() {
+        HirKind::Literal(literal) => literal.0.len(),
+        HirKind::Repetition(range) => children.saturating_mul(range.max.unwrap_or(range.min).max(1) as usize),
+        _ => children,
+    }
 }

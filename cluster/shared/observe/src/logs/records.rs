@@ -9,7 +9,7 @@ pub(super) const TIME_LEN: usize = "2026-01-02T03:04:05.000000006Z".len();
 const STREAM_END: usize = TIME_LEN + " stdout".len();
 /// Length of time, stream and tag.
 pub(super) const HEAD_LEN: usize = STREAM_END + " F ".len();
-/// Number of records of the longest line that is joined. It bounds the time that a slow pattern needs for one line.
+/// Number of records of the longest line that is joined.
 const MAX_RECORDS: usize = 16;
 
 /// Returns the time of the record at the start of `bytes`; `None` if there is none.
@@ -20,12 +20,18 @@ pub(super) fn time_of(bytes: &[u8]) -> Option<&str> {
 }
 
 /// Returns whether `bytes` begins with a record that does not end its line.
-pub(super) fn is_partial(bytes: &[u8]) -> bool {
+fn is_partial(bytes: &[u8]) -> bool {
     time_of(bytes).is_some() && bytes[STREAM_END..].starts_with(b" P ")
 }
 
-/// Returns the block with one record for each finished line, at the place and time of the line's end: a reader that
-/// asks for newer lines must still get it. The records of unfinished lines, and of too long ones, stay as they are.
+/// Returns whether a block can begin with `rest`, after the record `previous`: not within a line that is joined.
+pub(super) fn can_split(previous: &[u8], rest: &[u8]) -> bool {
+    let partial = rest.split(|byte| *byte == b'\n').take_while(|record| is_partial(record));
+    !is_partial(previous) || partial.take(MAX_RECORDS).count() == MAX_RECORDS
+}
+
+/// Returns the block with one record for each finished line, at the position and time of its last record, so that
+/// `follow` does not miss it. The records of unfinished lines, and of those above the limit, stay unchanged.
 pub(super) fn join_lines(block: &[u8]) -> Cow<'_, [u8]> {
     let mut starts = memmem::find_iter(block, b" P ").filter_map(|tag| tag.checked_sub(STREAM_END));
     if !starts.any(|start| is_partial(&block[start..])) {

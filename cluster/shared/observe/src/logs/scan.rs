@@ -12,10 +12,13 @@ use super::results::{Entry, Newest, Source, time_text};
 
 /// Size of the text that is searched between two looks at the clock, in bytes. Some patterns are very slow.
 const SLICE_BYTES: usize = 16 << 10;
+const SPLIT_WARNING: &str =
+    "lines of more than 16 KiB were searched in parts: use a shorter pattern, or fewer repetitions";
 
 pub(super) struct Scanner<'q> {
     pattern: Option<&'q Regex>,
     block_pattern: Option<&'q Regex>,
+    is_complex: bool,
     pub since: String,
     pub until: String,
     /// Time from which no more lines are found.
@@ -28,6 +31,7 @@ impl<'q> Scanner<'q> {
             deadline,
             pattern: query.pattern.as_ref(),
             block_pattern: query.block_pattern.as_ref(),
+            is_complex: query.is_complex,
             since: query.since.map(time_text).unwrap_or_default(),
             // Later than all times.
             until: query.until.map_or("~".to_owned(), time_text),
@@ -41,7 +45,12 @@ impl<'q> Scanner<'q> {
 
     /// Adds the matching lines of a block. It must not begin or end between lines of the same time.
     pub fn scan(&self, block: &[u8], source: &Source, results: &mut Newest) {
-        let block = &*join_lines(block);
+        let joined = join_lines(block);
+        let is_split = self.is_complex && joined.len() != block.len();
+        if is_split && !results.warnings.iter().any(|warning| warning == SPLIT_WARNING) {
+            results.warnings.push(SPLIT_WARNING.to_owned());
+        }
+        let block = if is_split { block } else { &joined };
         let mut found: Vec<(Range<usize>, u32)> = Vec::new();
         for line in self.candidates(block) {
             let Some(time) = time_of(&block[line.clone()]) else { continue };

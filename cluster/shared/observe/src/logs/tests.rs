@@ -148,6 +148,9 @@ fn a_line_of_several_records_is_searched_whole() {
     ] {
         assert_eq!(node.search(&format!("pod=db&{parameters}")), expected, "{parameters}");
     }
+    let complex = node.search("pod=db&pattern=NEEDLE|^ERR|x{5000}");
+    assert!(complex.starts_with("lines of more than 16 KiB") && complex.ends_with("|ERR"), "{complex}");
+    assert_eq!(node.search(r"pod=db&pattern=(?i)^\w+ \w+ (err|warn).{0,80}$"), "a NEEDLE ERR");
 
     // 3 MB, so that blocks would begin within lines.
     let middle = format!("stdout P {}", "x".repeat(16 << 10));
@@ -162,6 +165,23 @@ fn a_line_of_several_records_is_searched_whole() {
     assert!(node.search("pod=db") == vec![whole; 13].join("|"));
     write(&line(17));
     assert_eq!(node.search("pod=db&pattern=^(begin|end)$"), "end|begin");
+}
+
+/// As progress bars write it. Followers and the archive read the newest block again and again.
+#[test]
+fn output_without_newlines_is_read_in_small_blocks() {
+    let text = "x".repeat(16 << 10);
+    let records: String = (0..1100).map(|second| format!("{:.9} stdout P {text}\n", time(second))).collect();
+    let mut file = tempfile::tempfile().unwrap();
+    std::io::Write::write_all(&mut file, records.as_bytes()).unwrap();
+    let mut sizes = Vec::new();
+    files::read_backwards(&file, |block| {
+        sizes.push(block.len());
+        std::ops::ControlFlow::Continue(())
+    })
+    .unwrap();
+    assert!(sizes.iter().all(|size| *size <= 1 << 20), "{sizes:?}");
+    assert_eq!(sizes.iter().sum::<usize>(), records.len());
 }
 
 #[test]

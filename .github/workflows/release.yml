@@ -12,6 +12,8 @@ jobs:
   # Not in a container, because the benchmarks start a cluster.
   train:
     runs-on: ubuntu-24.04
+    outputs:
+      rust: ${{ steps.tools.outputs.rust }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -19,8 +21,10 @@ jobs:
       - name: Compare the tag with the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Install the tools
+        id: tools
         run: |
           rustup toolchain install 1.100 --profile minimal --component llvm-tools
+          echo "rust=$(rustc +1.100 --version | cut -d' ' -f2)" >>"$GITHUB_OUTPUT"
           sudo apt-get update
           sudo apt-get install --yes nginx-light haproxy wrk
       - name: Add swap for the 17 GB that the link of the instrumented program needs
@@ -49,8 +53,8 @@ jobs:
           - runner: ubuntu-24.04-arm
             files: arm64
     runs-on: ${{ matrix.runner }}
-    # The program links Debian's glibc, which the SBOM names.
-    container: rust:1.100-bookworm
+    # The program links Debian's glibc, which the SBOM names. Another version of Rust would ignore the profile without a warning.
+    container: rust:${{ needs.train.outputs.rust }}-bookworm
     steps:
       - uses: actions/checkout@v4
         with:

@@ -19,4 +19,4 @@ mod tests;
 
 pub use files::{LabelsByUid, NodeLogs};
 pub use query::{MAX_LIMIT, Query};
-pub use results::{Entry, Labels, Line, Newest};
+pub use results::{Entry, Labels, Line, MAX_LINE_BYTES, Newest};

@@ -4,13 +4,16 @@ use std::borrow::Cow;
 
 use memchr::memmem;
 
+use super::results::{MAX_LINE_BYTES, encoded_size};
+
 pub(super) const TIME_LEN: usize = "2026-01-02T03:04:05.000000006Z".len();
 /// Length of time and stream.
 const STREAM_END: usize = TIME_LEN + " stdout".len();
 /// Length of time, stream and tag.
 pub(super) const HEAD_LEN: usize = STREAM_END + " F ".len();
-/// Number of records of the longest line that is joined.
-const MAX_RECORDS: usize = 16;
+/// Size in JSON and number of records of the longest line that is joined. It leaves room for the other fields of an entry.
+const MAX_JOINED_BYTES: usize = MAX_LINE_BYTES - (8 << 10);
+const MAX_RECORDS: usize = 8;
 
 /// Returns the time of the record at the start of `bytes`; `None` if there is none.
 pub(super) fn time_of(bytes: &[u8]) -> Option<&str> {
@@ -45,17 +48,23 @@ pub(super) fn join_lines(block: &[u8]) -> Cow<'_, [u8]> {
             let partial = &mut streams[usize::from(record[TIME_LEN..].starts_with(b" stderr"))];
             if is_partial(record) {
                 partial.push(pieces.len());
-            } else if partial.len() >= MAX_RECORDS {
-                partial.clear();
-            } else {
+            } else if (1..MAX_RECORDS).contains(&partial.len())
+                && fits(partial.iter().map(|index| pieces[*index]).chain([record]))
+            {
                 pieces.push(record.split_off(..HEAD_LEN).unwrap_or_default());
                 for index in partial.drain(..) {
                     let earlier = std::mem::take(&mut pieces[index]);
                     pieces.push(&earlier[HEAD_LEN..earlier.len() - 1]);
                 }
+            } else {
+                partial.clear();
             }
         }
         pieces.push(record);
     }
     Cow::Owned(pieces.concat())
+}
+
+fn fits<'r>(records: impl Iterator<Item = &'r [u8]>) -> bool {
+    records.map(|record| encoded_size(&String::from_utf8_lossy(record))).sum::<usize>() <= MAX_JOINED_BYTES
 }

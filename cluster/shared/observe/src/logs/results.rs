@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// Size of the encoded lines that one search keeps, in bytes.
 const MAX_BYTES: usize = 8 << 20;
+/// Size of the longest encoded line that a server accepts from a node, in bytes.
+pub const MAX_LINE_BYTES: usize = 128 << 10;
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -39,11 +41,15 @@ pub struct Entry {
 impl Entry {
     /// Returns an upper bound for the size of its texts in JSON.
     fn encoded_size(&self) -> usize {
-        let size = |byte: u8| if byte < b' ' { 6 } else { 1 + usize::from(matches!(byte, b'"' | b'\\')) };
         let texts =
             [&self.time, &self.node, &self.namespace, &self.pod, &self.container, &self.stream, &self.text];
-        texts.iter().flat_map(|text| text.bytes()).map(size).sum()
+        texts.iter().map(|text| encoded_size(text)).sum()
     }
+}
+
+/// Returns an upper bound for the size of a text in JSON.
+pub(super) fn encoded_size(text: &str) -> usize {
+    text.bytes().map(|byte| if byte < b' ' { 6 } else { 1 + usize::from(matches!(byte, b'"' | b'\\')) }).sum()
 }
 
 /// A line of a response, which is JSON Lines.

@@ -160,11 +160,29 @@ fn a_line_of_several_records_is_searched_whole() {
         line[records - 1] = "stdout F end".to_owned();
         line
     };
-    write(&vec![line(16); 13].concat());
-    let whole = format!("begin{}end", "x".repeat(14 * (16 << 10)));
-    assert!(node.search("pod=db") == vec![whole; 13].join("|"));
-    write(&line(17));
+    write(&vec![line(8); 31].concat());
+    let whole = format!("begin{}end", "x".repeat(6 * (16 << 10)));
+    assert!(node.search("pod=db") == vec![whole; 31].join("|"));
+    write(&line(9));
     assert_eq!(node.search("pod=db&pattern=^(begin|end)$"), "end|begin");
+}
+
+/// A server would drop the rest of the node's response.
+#[test]
+fn no_line_of_a_response_exceeds_the_limit_of_servers() {
+    let node = Node::new();
+    for (byte, records) in [(b'x', 8), (b'"', 4), (0xff, 3), (1, 2)] {
+        let mut log = Vec::new();
+        for tag in std::iter::repeat_n('P', records - 1).chain(['F']) {
+            log.extend(
+                format!("{:.9} stdout {tag} ", time(10)).bytes().chain([byte; 16 << 10]).chain(*b"\n"),
+            );
+        }
+        fs::write(node.logs.base.join("shop_db_2/sql/0.log"), log).unwrap();
+        let response = String::from_utf8(node.logs.search(&query("pod=db")).into_lines(true)).unwrap();
+        let sizes: Vec<usize> = response.lines().map(str::len).collect();
+        assert!(sizes.len() == records && sizes.iter().all(|size| *size < 128 << 10), "{byte}: {sizes:?}");
+    }
 }
 
 /// As progress bars write it. Followers and the archive read the newest block again and again.

@@ -11,7 +11,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
-use observe::logs::{Line, Newest, Query, archive};
+use observe::logs::{Line, MAX_LINE_BYTES, Newest, Query, archive};
 use registry::request::offload;
 use registry::storage::{Store, View};
 use tokio_util::codec::{FramedRead, LinesCodec};
@@ -25,8 +25,6 @@ use crate::request::{Limit, Request};
 /// Time limit for the response of one node. Agents end their search earlier.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_NODES: usize = 32;
-/// Size of an encoded line: 16 KiB of control characters fit.
-const MAX_LINE_BYTES: usize = 128 << 10;
 const MAX_WARNINGS: usize = 10;
 /// Time after which a client has to ask again, so that it needs its permission again.
 const MAX_FOLLOW_TIME: Duration = Duration::from_secs(300);

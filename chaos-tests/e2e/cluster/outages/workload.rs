@@ -94,9 +94,13 @@ spec:
         - -c
         - |
           while true; do
-            address=$(busybox nslookup web.outage.svc.cluster.local | busybox awk '/^Address/ {a = $NF} END {print a}')
-            answer=$(printf 'GET /healthz HTTP/1.0\r\n\r\n' | nc -w 3 $address 80 | tail -n 1)
-            if [ "$answer" = ok ]; then echo ok; else echo failed; fi >> /shared/client-$NODE
+            begun=$(busybox date -u +%T)
+            lookup=$(busybox nslookup web.outage.svc.cluster.local 2>&1)
+            address=$(echo "$lookup" | busybox awk '/^Address/ {a = $NF} END {print a}')
+            answer=$(printf 'GET /healthz HTTP/1.0\r\n\r\n' | nc -w 3 $address 80 2>&1)
+            if [ "$(echo "$answer" | tail -n 1)" = ok ]; then echo ok; else
+              set -f; echo failed from $begun to $(busybox date -u +%T), lookup: $lookup, answer: $answer
+            fi >> /shared/client-$NODE
             sleep 0.5
           done
         volumeMounts: [{name: shared, mountPath: /shared}]
@@ -172,8 +176,9 @@ impl Workload {
     pub fn requests(&self, nodes: &[&str]) -> Requests {
         let count = |node: &&str| {
             let lines = read(&self.file(&format!("client-{node}")));
-            let failed = lines.lines().filter(|line| *line == "failed").count();
-            ((*node).to_owned(), Count { failed, succeeded: lines.lines().count() - failed })
+            let failed: Vec<String> =
+                lines.lines().filter(|line| line.starts_with("failed")).map(str::to_owned).collect();
+            ((*node).to_owned(), Count { succeeded: lines.lines().count() - failed.len(), failed })
         };
         Requests(nodes.iter().map(count).collect())
     }
@@ -212,9 +217,9 @@ fn read(path: &Path) -> String {
     }
 }
 
-#[derive(Clone, Copy, Default)]
 struct Count {
-    failed: usize,
+    /// What the client saw of each.
+    failed: Vec<String>,
     succeeded: usize,
 }
 
@@ -224,9 +229,8 @@ pub struct Requests(BTreeMap<String, Count>);
 impl Requests {
     /// Failed requests by node.
     pub fn failed_since(&self, before: &Requests) -> Failed {
-        Failed(
-            self.0.iter().map(|(node, count)| (node.clone(), count.failed - before.0[node].failed)).collect(),
-        )
+        let since = |node: &String| self.0[node].failed[before.0[node].failed.len()..].to_vec();
+        Failed(self.0.keys().map(|node| (node.clone(), since(node))).collect())
     }
 
     fn succeed_since(&self, before: &Requests) -> bool {
@@ -234,19 +238,23 @@ impl Requests {
     }
 }
 
-/// Numbers of failed requests by node.
-pub struct Failed(BTreeMap<String, usize>);
+/// Failed requests by node.
+pub struct Failed(BTreeMap<String, Vec<String>>);
 
 impl Failed {
-    /// Their sum on these nodes.
+    /// Their number on these nodes.
     pub fn on(&self, nodes: &[&str]) -> usize {
-        nodes.iter().map(|node| self.0[*node]).sum()
+        nodes.iter().map(|node| self.0[*node].len()).sum()
     }
 }
 
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts: Vec<String> = self.0.iter().map(|(node, count)| format!("{node} {count}")).collect();
+        let show = |(node, failed): (&String, &Vec<String>)| match failed.first() {
+            Some(first) => format!("{node} {} (the first {first})", failed.len()),
+            None => format!("{node} 0"),
+        };
+        let counts: Vec<String> = self.0.iter().map(show).collect();
         f.write_str(&counts.join(", "))
     }
 }

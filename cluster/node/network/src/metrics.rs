@@ -48,7 +48,7 @@ impl ProxyMetrics {
             frontends: IntGauge::new("kubeproxy_frontends", "Addresses and ports of services")?,
             stale_flows: IntCounter::new(
                 "kubeproxy_conntrack_reconciler_deleted_entries_total",
-                "Deleted conntrack entries of stale UDP flows",
+                "Deleted conntrack entries of UDP flows and unanswered TCP connections to removed endpoints",
             )?,
         };
         registry.register(Box::new(metrics.sync_duration.clone()))?;

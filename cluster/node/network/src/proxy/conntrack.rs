@@ -1,8 +1,9 @@
-//! Deletes the conntrack entries of UDP flows to endpoints that no longer exist.
+//! Deletes the conntrack entries of flows to endpoints that no longer exist.
 //!
 //! The kernel translates all packets of a flow like the first one for as long as the flow is active, and UDP
 //! connections have no end: without the deletion, a client that keeps its source port would keep sending to
-//! the deleted endpoint.
+//! the deleted endpoint. The entry of a TCP connection that got no answer stays for two minutes, and sends each new
+//! connection from the same port there, too.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -20,13 +21,19 @@ const NLM_F_REQUEST: u16 = 0x1;
 const NLM_F_ACK: u16 = 0x4;
 const NLM_F_DUMP: u16 = 0x300;
 
+/// Bits of a flow's status.
+const SEEN_REPLY: u32 = 1 << 1;
+const DESTINATION_NAT: u32 = 1 << 5;
+
 /// Constants of `nfnetlink_conntrack.h`.
 mod cta {
     pub const GET: u16 = 1 << 8 | 1;
     pub const DELETE: u16 = 1 << 8 | 2;
     pub const TUPLE_ORIGINAL: u16 = 1;
     pub const TUPLE_REPLY: u16 = 2;
+    pub const STATUS: u16 = 3;
     pub const ID: u16 = 12;
+    pub const STATUS_MASK: u16 = 26;
     pub const TUPLE_IP: u16 = 1;
     pub const TUPLE_PROTOCOL: u16 = 2;
     /// Source and destination.
@@ -50,7 +57,25 @@ pub struct Tuple {
 pub struct Flow {
     pub original: Tuple,
     pub reply: Tuple,
+    is_answered: bool,
     id: [u8; 4],
+}
+
+/// Kinds of flows that can be stale.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FlowKind {
+    Udp,
+    UnansweredTcp,
+}
+
+impl Flow {
+    fn kind(&self) -> Option<FlowKind> {
+        match i32::from(self.original.protocol) {
+            libc::IPPROTO_UDP => Some(FlowKind::Udp),
+            libc::IPPROTO_TCP if !self.is_answered => Some(FlowKind::UnansweredTcp),
+            _ => None,
+        }
+    }
 }
 
 /// Input for the decision whether a flow is stale.
@@ -65,14 +90,18 @@ pub struct StaleFlowFilter<'a> {
     pub node_addresses: &'a [IpAddr],
 }
 
-/// Lists the flows that the kernel tracks.
-pub fn for_each_flow(
+/// Lists the flows of a kind that the kernel tracks, and for which `is_wanted` returns true.
+pub fn list(
     socket: &Socket,
     family: Family,
-    mut each: impl FnMut(Flow),
-) -> Result<(), RequestError> {
-    let listed = socket.dump(&dump_request(family), |body| decode(body).into_iter().for_each(&mut each));
-    listed.map_err(|error| match error.errno() {
+    kind: FlowKind,
+    is_wanted: impl Fn(&Flow) -> bool,
+) -> Result<Vec<Flow>, RequestError> {
+    let mut flows = Vec::new();
+    let listed = socket.dump(&dump_request(family, kind), |body| {
+        flows.extend(decode(body).filter(|flow| flow.kind() == Some(kind) && is_wanted(flow)));
+    });
+    listed.map(|()| flows).map_err(|error| match error.errno() {
         // This is the kernel's error for an unknown subsystem of netfilter.
         Some(libc::EINVAL) => RequestError::Missing(MissingFeature::new(
             "the netlink interface of connection tracking",
@@ -83,15 +112,8 @@ pub fn for_each_flow(
     })
 }
 
-/// Deletes the UDP flows that would be translated differently now. Returns their number.
-pub fn reconcile(socket: &Socket, family: Family, filter: &StaleFlowFilter) -> Result<usize, RequestError> {
-    let mut stale = Vec::new();
-    for_each_flow(socket, family, |flow| {
-        if filter.is_stale(&flow) {
-            stale.push(flow);
-        }
-    })?;
-    for flow in &stale {
+pub fn delete(socket: &Socket, flows: &[Flow]) -> Result<(), RequestError> {
+    for flow in flows {
         match socket.transact(&delete_request(flow)) {
             Ok(()) => {}
             // The flow has expired in the meantime.
@@ -99,21 +121,21 @@ pub fn reconcile(socket: &Socket, family: Family, filter: &StaleFlowFilter) -> R
             Err(e) => return Err(e),
         }
     }
-    Ok(stale.len())
+    Ok(())
 }
 
 impl StaleFlowFilter<'_> {
     /// Returns whether a new flow with the same first packet would be translated differently. Pure.
     pub fn is_stale(&self, flow: &Flow) -> bool {
-        if flow.original.protocol != libc::IPPROTO_UDP as u8 {
-            return false;
-        }
+        let protocol = match flow.kind() {
+            Some(FlowKind::Udp) => Protocol::Udp,
+            Some(FlowKind::UnansweredTcp) => Protocol::Tcp,
+            None => return false,
+        };
         let address = flow.original.destination.ip();
         let port = flow.original.destination.port();
         // With a DNS pod, the address of the cluster DNS is a frontend like any other.
-        let is_frontend = || {
-            self.state.target(Scope::Inside, Frontend { address, protocol: Protocol::Udp, port }).is_some()
-        };
+        let is_frontend = || self.state.target(Scope::Inside, Frontend { address, protocol, port }).is_some();
         if let Some(dns) = self.dns.filter(|dns| dns.ip() == address && !is_frontend()) {
             return port == DNS_PORT && flow.reply.source != dns;
         }
@@ -122,11 +144,8 @@ impl StaleFlowFilter<'_> {
         let is_node_address =
             is_translated || address.is_loopback() || self.node_addresses.contains(&address);
         let addresses = [Some(address), is_node_address.then_some(address.family().unspecified())];
-        let frontends: Vec<Frontend> = addresses
-            .into_iter()
-            .flatten()
-            .map(|address| Frontend { address, protocol: Protocol::Udp, port })
-            .collect();
+        let frontends: Vec<Frontend> =
+            addresses.into_iter().flatten().map(|address| Frontend { address, protocol, port }).collect();
         let scopes = [Some(Scope::Inside), Some(Scope::Outside), is_node_address.then_some(Scope::HostPort)];
         let mut targets = frontends
             .iter()
@@ -143,9 +162,16 @@ impl StaleFlowFilter<'_> {
     }
 }
 
-fn dump_request(family: Family) -> Message {
+fn dump_request(family: Family, kind: FlowKind) -> Message {
     let mut message = Message::default();
-    message.push(cta::GET, NLM_F_REQUEST | NLM_F_DUMP, 1, |m| m.raw(&[family.number(), 0, 0, 0]));
+    message.push(cta::GET, NLM_F_REQUEST | NLM_F_DUMP, 1, |m| {
+        m.raw(&[family.number(), 0, 0, 0]);
+        if kind == FlowKind::UnansweredTcp {
+            // Kernels before 5.15 ignore this, and send all flows.
+            m.be32(cta::STATUS, DESTINATION_NAT);
+            m.be32(cta::STATUS_MASK, DESTINATION_NAT | SEEN_REPLY);
+        }
+    });
     message
 }
 
@@ -178,6 +204,7 @@ fn decode(body: &[u8]) -> Option<Flow> {
     Some(Flow {
         original: decode_tuple(attributes.nested(cta::TUPLE_ORIGINAL)?)?,
         reply: decode_tuple(attributes.nested(cta::TUPLE_REPLY)?)?,
+        is_answered: u32::from_be_bytes(attributes.find(cta::STATUS)?.try_into().ok()?) & SEEN_REPLY != 0,
         id: attributes.find(cta::ID)?.try_into().ok()?,
     })
 }
@@ -198,8 +225,8 @@ fn decode_tuple(attributes: Attributes) -> Option<Tuple> {
 }
 
 #[cfg(test)]
-pub(super) fn flow(original: Tuple, reply: Tuple) -> Flow {
-    Flow { original, reply, id: [0; 4] }
+pub(super) fn flow(original: Tuple, reply: Tuple, is_answered: bool) -> Flow {
+    Flow { original, reply, is_answered, id: [0; 4] }
 }
 
 #[cfg(test)]
@@ -218,10 +245,11 @@ mod tests {
         let mut message = Message::default();
         message.nested(cta::TUPLE_ORIGINAL, |m| encode(m, &original));
         message.nested(cta::TUPLE_REPLY, |m| encode(m, &reply));
+        message.be32(cta::STATUS, SEEN_REPLY);
         message.attribute(cta::ID, &[1, 2, 3, 4]);
         let body = [&[2, 0, 0, 0], message.as_bytes()].concat();
         let flow = decode(&body).unwrap();
-        assert_eq!((flow.original, flow.reply), (original, reply));
+        assert_eq!((flow.original, flow.reply, flow.is_answered), (original, reply, true));
         let request = delete_request(&flow);
         let request = request.as_bytes();
         assert!(

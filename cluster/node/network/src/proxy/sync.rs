@@ -1,16 +1,19 @@
 //! Applies the desired state to the kernel.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
-use super::conntrack::{self, StaleFlowFilter};
+use super::conntrack::{self, Flow, FlowKind, StaleFlowFilter};
 use super::random::RandomSource;
 use super::ruleset::{self, RulesetConfig, TABLE};
 use super::service::{Frontend, Masquerade, ServiceRules};
@@ -44,7 +47,14 @@ pub struct Proxy {
     /// Set while the kernel's table matches the Services.
     synced: watch::Sender<bool>,
     last_sync: Mutex<LastSync>,
+    has_removed_endpoints: Notify,
 }
+
+/// Time in which a removed endpoint can still answer the connections that were on their way to it.
+const ANSWER_TIME: Duration = Duration::from_millis(500);
+/// Each list walks the kernel's whole table of flows. The pause after it is this many times as long, up to a limit.
+const PAUSE_PER_LIST: u32 = 100;
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// Time for which the table may lag behind the Services before the proxy is unhealthy.
 const MAX_LAG: Duration = Duration::from_secs(60);
@@ -83,6 +93,8 @@ struct Inner {
     table: TableState,
     /// Ranges of cluster IPs.
     service_ranges: Vec<IpNet>,
+    /// Endpoints of TCP that may still have unanswered flows.
+    removed_endpoints: HashSet<SocketAddr>,
 }
 
 /// State of the kernel's table.
@@ -111,17 +123,29 @@ impl Proxy {
             state: State::default(),
             table: TableState::Inherited,
             service_ranges: Vec::new(),
+            removed_endpoints: HashSet::new(),
         };
         let synced = watch::Sender::new(false);
         let last_sync = Mutex::new(LastSync { at: None, unsynced_since: Some(Instant::now()) });
-        Ok(Self { configs, node_addresses, metrics, monitor, inner: Mutex::new(inner), synced, last_sync })
+        let inner = Mutex::new(inner);
+        let has_removed_endpoints = Notify::new();
+        Ok(Self {
+            configs,
+            node_addresses,
+            metrics,
+            monitor,
+            inner,
+            synced,
+            last_sync,
+            has_removed_endpoints,
+        })
     }
 
     /// Applies changes. Before the first [`Self::load`], they are only recorded and reach the kernel with it.
     /// Blocks until the kernel has applied them.
     pub fn apply(&self, changes: Vec<Change>) -> Result<(), SyncError> {
         let mut inner = self.inner.lock();
-        let delta = inner.state.update(changes);
+        let delta = self.update(&mut inner, changes);
         match inner.table {
             TableState::Inherited => Ok(()),
             TableState::Synced if delta.is_empty() => Ok(()),
@@ -145,7 +169,7 @@ impl Proxy {
     /// Records the changes and writes the whole table in one transaction.
     pub fn load(&self, changes: Vec<Change>) -> Result<(), SyncError> {
         let mut inner = self.inner.lock();
-        let delta = inner.state.update(changes);
+        let delta = self.update(&mut inner, changes);
         self.rewrite(&mut inner, &delta)?;
         let is_used = |family| self.configs.iter().any(|config| config.cluster_cidr.family() == family);
         remove_tables(&inner.socket, |family, name| name == TABLE && !is_used(family))
@@ -241,16 +265,76 @@ impl Proxy {
         }
         let removed: BTreeSet<Frontend> =
             delta.slots.iter().filter(|(_, (_, new))| new.is_none()).map(|(slot, _)| slot.frontend).collect();
-        let filter = StaleFlowFilter {
+        let filter = self.stale_flow_filter(inner, &removed);
+        self.delete_flows(&inner.socket, FlowKind::Udp, |flow| filter.is_stale(flow))
+    }
+
+    /// Records changes of the desired state.
+    fn update(&self, inner: &mut Inner, changes: Vec<Change>) -> Delta {
+        let delta = inner.state.update(changes);
+        inner.removed_endpoints.extend(delta.removed_tcp_endpoints());
+        if !inner.removed_endpoints.is_empty() {
+            self.has_removed_endpoints.notify_one();
+        }
+        delta
+    }
+
+    /// Deletes the TCP flows that removed endpoints have not answered, so that the next SYN gets another endpoint.
+    pub async fn delete_unanswered_flows(self: Arc<Self>) {
+        loop {
+            self.has_removed_endpoints.notified().await;
+            let proxy = self.clone();
+            let take = spawn_blocking(move || std::mem::take(&mut proxy.inner.lock().removed_endpoints));
+            // The tokio runtime is shutting down.
+            let Ok(endpoints) = take.await else { return };
+            if endpoints.is_empty() {
+                continue;
+            }
+            sleep(ANSWER_TIME).await;
+            let proxy = self.clone();
+            let begun = Instant::now();
+            if let Ok(Err(error)) = spawn_blocking(move || proxy.delete_unanswered_flows_to(&endpoints)).await
+            {
+                tracing::warn!(%error, "cannot delete the unanswered connections to removed endpoints");
+            }
+            sleep((begun.elapsed() * PAUSE_PER_LIST).min(MAX_PAUSE)).await;
+        }
+    }
+
+    /// Uses its own socket, so that changes of the table do not wait for the list.
+    fn delete_unanswered_flows_to(&self, endpoints: &HashSet<SocketAddr>) -> Result<(), SyncError> {
+        let socket = Socket::open().map_err(|error| SyncError::Conntrack(error.into()))?;
+        self.delete_flows(&socket, FlowKind::UnansweredTcp, |flow| {
+            endpoints.contains(&flow.reply.source)
+                && self.stale_flow_filter(&self.inner.lock(), &BTreeSet::new()).is_stale(flow)
+        })
+    }
+
+    fn stale_flow_filter<'a>(
+        &'a self,
+        inner: &'a Inner,
+        removed: &'a BTreeSet<Frontend>,
+    ) -> StaleFlowFilter<'a> {
+        StaleFlowFilter {
             state: &inner.state,
-            removed: &removed,
+            removed,
             service_ranges: &inner.service_ranges,
             dns: self.configs[0].dns,
             node_addresses: &self.node_addresses,
-        };
+        }
+    }
+
+    fn delete_flows(
+        &self,
+        socket: &Socket,
+        kind: FlowKind,
+        is_stale: impl Fn(&Flow) -> bool,
+    ) -> Result<(), SyncError> {
         for config in &self.configs {
-            let deleted = conntrack::reconcile(&inner.socket, config.cluster_cidr.family(), &filter);
-            self.metrics.stale_flows.inc_by(deleted.map_err(SyncError::Conntrack)? as u64);
+            let stale = conntrack::list(socket, config.cluster_cidr.family(), kind, &is_stale)
+                .map_err(SyncError::Conntrack)?;
+            conntrack::delete(socket, &stale).map_err(SyncError::Conntrack)?;
+            self.metrics.stale_flows.inc_by(stale.len() as u64);
         }
         Ok(())
     }
@@ -286,7 +370,7 @@ pub fn try_table(config: &RulesetConfig) -> Result<(), RequestError> {
 
 /// Lists the tracked flows, as the proxy does to delete those of removed UDP endpoints.
 pub fn try_conntrack(family: Family) -> Result<(), RequestError> {
-    conntrack::for_each_flow(&Socket::open()?, family, drop)
+    conntrack::list(&Socket::open()?, family, FlowKind::Udp, |_| false).map(drop)
 }
 
 /// Removes the table from the current network namespace.

@@ -612,8 +612,8 @@ fn stale_udp_flows() {
     for (what, to, from, stale) in cases {
         let original = Tuple { protocol: 17, source: client, destination: address(to) };
         let reply = Tuple { protocol: 17, source: address(from), destination: client };
-        assert_eq!(filter.is_stale(&flow(original, reply)), stale, "{what}");
+        assert_eq!(filter.is_stale(&flow(original, reply, true)), stale, "{what}");
         let over_tcp = |t: Tuple| Tuple { protocol: 6, ..t };
-        assert!(!filter.is_stale(&flow(over_tcp(original), over_tcp(reply))), "{what} over TCP");
+        assert!(!filter.is_stale(&flow(over_tcp(original), over_tcp(reply), true)), "{what} over TCP");
     }
 }

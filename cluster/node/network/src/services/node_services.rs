@@ -103,6 +103,7 @@ pub async fn start(
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(confirmations));
     tokio::spawn(controller.run(shutdown.clone()));
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(limit_conntrack(proxy.synced())));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(proxy.clone().delete_unanswered_flows()));
     let settings =
         DnsSettings { server: cfg.external_dns.unwrap_or(cfg.dns_ip), domain: cfg.cluster_domain.clone() };
     Ok(NodeServices { proxy, dns: settings, dns_socket: dns })

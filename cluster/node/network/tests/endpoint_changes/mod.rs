@@ -12,6 +12,25 @@ use crate::{SERVICE, spec};
 const CHANGES: usize = 100;
 
 #[test]
+fn a_port_whose_connection_got_no_answer_reaches_the_next_endpoint() {
+    let lab = Lab::new(1);
+    let [client, dead, next] = ["client", "dead", "next"].map(|name| lab.nodes[0].pod(name, &[]));
+    dead.namespace.serve("dead", 8080);
+    next.namespace.serve("next", 8080);
+    lab.api.service("web", spec(json!({"ports": [{"name": "tcp", "protocol": "TCP", "port": 80}]})));
+    lab.api.endpoints("web", &[(dead.ip, "n1")]);
+    eventually("the Service answers", || client.namespace.tcp(SERVICE).is_ok());
+    dead.namespace.nft("table ip test { chain input { type filter hook input priority 0; drop; }; }");
+    client.namespace.sh("echo 20000 20000 > /proc/sys/net/ipv4/ip_local_port_range");
+    assert_eq!(client.namespace.tcp(SERVICE).unwrap_err().kind(), ErrorKind::TimedOut);
+
+    lab.api.endpoints("web", &[(next.ip, "n1")]);
+    // The attempts end long before the kernel forgets the flow, which takes two minutes.
+    let answer = (0..20).find_map(|_| client.namespace.tcp(SERVICE).ok());
+    assert_eq!(answer, Some(format!("next {}", client.ip)));
+}
+
+#[test]
 fn every_packet_gets_an_endpoint_while_the_endpoints_change() {
     let lab = Lab::new(1);
     let node = &lab.nodes[0].namespace;

@@ -1,6 +1,6 @@
 //! Turns a container's specification and image into a launch plan that contains everything the shim needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Component, Path, PathBuf};
 
 use super::sandbox_entry::SandboxEntry;
@@ -300,9 +300,14 @@ fn arguments(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<String>, R
 
 fn environment(spec: &ContainerSpec, image: &ImageConfig, hostname: &str) -> Vec<(String, String)> {
     let mut env: Vec<(String, String)> = Vec::new();
-    let mut put = |key: &str, value: &str| match env.iter_mut().find(|(k, _)| k == key) {
-        Some(entry) => entry.1 = value.to_owned(),
-        None => env.push((key.to_owned(), value.to_owned())),
+    // Each Service of the namespace adds seven variables.
+    let mut positions: HashMap<String, usize> = HashMap::new();
+    let mut put = |key: &str, value: &str| {
+        let position = *positions.entry(key.to_owned()).or_insert(env.len());
+        match env.get_mut(position) {
+            Some(entry) => entry.1 = value.to_owned(),
+            None => env.push((key.to_owned(), value.to_owned())),
+        }
     };
     if !hostname.is_empty() {
         put("HOSTNAME", hostname);

@@ -1,13 +1,37 @@
 //! The sysctls that the pod network needs, in the current network namespace.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
 
 use crate::addresses::family::Family;
 use crate::kernel::KernelError;
 
 /// Paths and values, in the order in which they are written.
 pub struct Sysctls(Vec<(PathBuf, &'static str)>);
+
+/// Reads the sysctls of many links, and keeps their directories open for that. A lookup of the whole path takes longer with
+/// each network namespace, because the kernel's cache has an entry with the same name for each.
+pub struct LinkSysctls(Vec<(&'static str, File)>);
+
+impl LinkSysctls {
+    pub fn open() -> Self {
+        let directories = ["/proc/sys/net/ipv4/conf", "/proc/sys/net/ipv6/conf"].into_iter();
+        Self(directories.filter_map(|path| Some((path, File::open(path).ok()?))).collect())
+    }
+
+    /// Also reads other sysctls.
+    fn read(&self, path: &Path) -> Option<String> {
+        let below =
+            self.0.iter().find_map(|(name, directory)| Some((directory, path.strip_prefix(name).ok()?)));
+        let Some((directory, rest)) = below else { return read(path) };
+        let file =
+            rustix::fs::openat(directory, rest, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
+        io::read_to_string(File::from(file)).ok().map(|text| text.trim().to_owned())
+    }
+}
 
 impl Sysctls {
     /// Lets the node forward packets of a family. `uplink`: the interface with its address.
@@ -41,7 +65,7 @@ impl Sysctls {
                 ("ipv6", "accept_ra", "0"),
                 ("ipv6", "disable_ipv6", "0"),
             ]);
-        } else if Path::new(&format!("/proc/sys/net/ipv6/conf/{link}")).exists() {
+        } else {
             all.push(("ipv6", "disable_ipv6", "1"));
         }
         let path = |family, name| PathBuf::from(format!("/proc/sys/net/{family}/conf/{link}/{name}"));
@@ -50,7 +74,12 @@ impl Sysctls {
 
     /// Writes the values that differ: `/proc/sys` may be read-only.
     pub fn write(&self) -> Result<(), KernelError> {
-        for (path, value) in self.0.iter().filter(|(path, value)| read(path).as_deref() != Some(*value)) {
+        for (path, value) in &self.0 {
+            // A link without IPv6 lacks the file.
+            let disables_ipv6 = path.ends_with("disable_ipv6") && *value == "1";
+            if read(path).map_or(disables_ipv6, |found| found == *value) {
+                continue;
+            }
             fs::write(path, value).map_err(|source| KernelError::Sysctl { path: path.clone(), source })?;
         }
         Ok(())
@@ -58,23 +87,22 @@ impl Sysctls {
 
     /// Makes a loose reverse path filter strict again. udev applies systemd's defaults to each new link, which is no damage.
     /// The filter must not stay loose: without NetworkPolicies, nothing else checks the IPv4 source address of a pod.
-    pub fn override_udev(&self) -> Result<(), KernelError> {
+    pub fn override_udev(&self, kernel: &LinkSysctls) -> Result<(), KernelError> {
         let loose = self.0.iter().filter(|(path, _)| {
-            path.ends_with("rp_filter") && read(path).is_some_and(|found| is_udev_default(path, &found))
+            path.ends_with("rp_filter")
+                && kernel.read(path).is_some_and(|found| is_udev_default(path, &found))
         });
         match Self(loose.cloned().collect()).write() {
             // The link was deleted meanwhile.
-            Err(KernelError::Sysctl { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
-                Ok(())
-            }
+            Err(KernelError::Sysctl { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         }
     }
 
     /// Describes the first one that has another value, except for the default of udev.
-    pub fn drift(&self) -> Option<String> {
+    pub fn drift(&self, kernel: &LinkSysctls) -> Option<String> {
         self.0.iter().find_map(|(path, value)| {
-            let found = read(path).filter(|found| found != value && !is_udev_default(path, found))?;
+            let found = kernel.read(path).filter(|found| found != value && !is_udev_default(path, found))?;
             Some(format!("{} is {found} instead of {value}", path.display()))
         })
     }

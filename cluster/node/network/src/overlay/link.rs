@@ -18,7 +18,7 @@ use super::wireguard::{self, WireGuard};
 use crate::addresses::family::{Address, Family, Stack};
 use crate::kernel::drift::{Fact, Facts, link_drift};
 use crate::kernel::placeholder::{self, is_placeholder};
-use crate::kernel::sysctl::Sysctls;
+use crate::kernel::sysctl::{LinkSysctls, Sysctls};
 use crate::kernel::{self, Kernel, KernelError};
 
 /// Name of the VXLAN link.
@@ -166,7 +166,8 @@ impl Overlay {
         let forwarding = self.uplinks.iter().map(|(family, uplink)| Sysctls::forwarding(*family, uplink));
         let mut sysctls =
             forwarding.chain(links.map(|link| Sysctls::overlay_link(link, self.config.has_ipv6())));
-        match (sysctls.find_map(|sysctls| sysctls.drift()), &self.wireguard) {
+        let found = LinkSysctls::open();
+        match (sysctls.find_map(|sysctls| sysctls.drift(&found)), &self.wireguard) {
             (None, Some(link)) => link.lock().drift().map_err(KernelError::WireGuard),
             (drift, _) => Ok(drift),
         }

@@ -17,7 +17,7 @@ use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 use super::Lease;
 use crate::addresses::family::{Address, Family};
 use crate::kernel::drift::{Fact, Facts, link_drift};
-use crate::kernel::sysctl::Sysctls;
+use crate::kernel::sysctl::{LinkSysctls, Sysctls};
 use crate::kernel::{self, Kernel, KernelError, NODE_LINK_PREFIX, netns};
 
 /// MAC address of the node's end of every pair. It only needs to be unique within the pair.
@@ -47,7 +47,12 @@ impl PodLinkConfig {
     }
 
     /// Describes how the node's end differs from this configuration.
-    pub(super) fn drift(&self, link: Option<&LinkMessage>, facts: &Facts) -> Option<String> {
+    pub(super) fn drift(
+        &self,
+        link: Option<&LinkMessage>,
+        facts: &Facts,
+        sysctls: &LinkSysctls,
+    ) -> Option<String> {
         let entries = |link: u32| {
             let mac = kernel::mac_for(self.lease.address);
             let neighbours = self.lease.addresses().map(|address| Fact::Neighbour { link, address, mac });
@@ -55,7 +60,7 @@ impl PodLinkConfig {
         };
         link_drift(&self.node_interface(), link, &[LinkAttribute::Address(NODE_MAC.to_vec())])
             .or_else(|| entries(link?.header.index))
-            .or_else(|| self.sysctls().drift())
+            .or_else(|| self.sysctls().drift(sysctls))
     }
 
     /// Returns the node's routes to the pod.

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::link::{self, PodLinkConfig};
 use crate::kernel::drift::{DriftWatch, Facts};
+use crate::kernel::sysctl::LinkSysctls;
 use crate::kernel::{self, Kernel, KernelError, netns};
 
 /// The links that no call of `attach` or `detach` is changing.
@@ -69,10 +70,11 @@ impl AttachedPods {
     async fn repair_all(&self, kernel: &Kernel, drift_watch: &mut DriftWatch) -> Result<(), KernelError> {
         let pods: Vec<_> = self.0.lock().values().cloned().collect();
         drift_watch.set_pods(pods.len());
-        let mut result = pods.iter().try_for_each(|pod| pod.config.sysctls().override_udev());
+        let sysctls = LinkSysctls::open();
+        let mut result = pods.iter().try_for_each(|pod| pod.config.sysctls().override_udev(&sysctls));
         // A list of the kernel may lack an entry if others change while it is read.
-        let suspects = damaged(kernel, pods).await?.into_iter().map(|damage| damage.pod).collect();
-        for Damage { pod, has_link, drift } in damaged(kernel, suspects).await? {
+        let suspects = damaged(kernel, &sysctls, pods).await?.into_iter().map(|damage| damage.pod).collect();
+        for Damage { pod, has_link, drift } in damaged(kernel, &sysctls, suspects).await? {
             let config = &pod.config;
             let _repair = pod.repair.lock().await;
             // Otherwise the pod was attached or detached while the kernel was read.
@@ -105,7 +107,11 @@ struct Damage {
 }
 
 /// Returns those of `pods` whose link differs from its configuration.
-async fn damaged(kernel: &Kernel, pods: Vec<Arc<AttachedPod>>) -> Result<Vec<Damage>, KernelError> {
+async fn damaged(
+    kernel: &Kernel,
+    sysctls: &LinkSysctls,
+    pods: Vec<Arc<AttachedPod>>,
+) -> Result<Vec<Damage>, KernelError> {
     if pods.is_empty() {
         return Ok(Vec::new());
     }
@@ -118,7 +124,7 @@ async fn damaged(kernel: &Kernel, pods: Vec<Arc<AttachedPod>>) -> Result<Vec<Dam
     let damage = |pod: Arc<AttachedPod>| {
         let found = links.get(&*pod.config.node_interface()).copied();
         let found = found.filter(|found| link::is_of(found, &pod.config.lease));
-        Some(Damage { drift: pod.config.drift(found, &facts)?, has_link: found.is_some(), pod })
+        Some(Damage { drift: pod.config.drift(found, &facts, sysctls)?, has_link: found.is_some(), pod })
     };
     Ok(pods.into_iter().filter_map(damage).collect())
 }

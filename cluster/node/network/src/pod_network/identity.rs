@@ -92,6 +92,11 @@ impl PodIdentity {
         self.metadata.labels.as_ref().unwrap_or(&NONE)
     }
 
+    /// Returns whether it has these labels and ports.
+    pub fn has(&self, attributes: &PodAttributes) -> bool {
+        *self.labels() == attributes.labels && self.ports == attributes.ports
+    }
+
     pub fn attributes(&self) -> PodAttributes {
         let revision = revision(&self.metadata);
         PodAttributes { labels: self.labels().clone(), ports: self.ports.clone(), revision }

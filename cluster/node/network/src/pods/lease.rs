@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use base::atomic_file::{self, Durability, FileMode};
@@ -51,7 +52,7 @@ impl Lease {
 /// All leases of this node.
 pub struct Leases {
     directory: PathBuf,
-    by_uid: BTreeMap<String, Lease>,
+    by_uid: BTreeMap<String, Arc<Lease>>,
     used: BTreeSet<IpAddr>,
     /// Last assigned address of each family: a released address is reused as late as possible.
     last: BTreeMap<Family, IpAddr>,
@@ -72,7 +73,7 @@ impl Leases {
                     if path.extension().is_some_and(|e| e == "json")
                         && lease.addresses().all(|address| leases.used.insert(address)) =>
                 {
-                    leases.by_uid.insert(lease.uid.clone(), lease);
+                    leases.by_uid.insert(lease.uid.clone(), Arc::new(lease));
                 }
                 _ => {
                     tracing::warn!(path = %path.display(), "removing an invalid address lease");
@@ -92,7 +93,7 @@ impl Leases {
         ports: &[HostPort],
     ) -> Result<Lease, NetworkError> {
         self.check_ports(&pod.uid, ports)?;
-        let existing = self.by_uid.get(&pod.uid);
+        let existing = self.get(&pod.uid);
         let free =
             |network: &IpNet| self.next_free_address(*network).ok_or(NetworkError::NoFreeAddress(*network));
         let (address, second_address) = match existing {
@@ -114,13 +115,13 @@ impl Leases {
         self.write(&lease)?;
         self.used.extend(lease.addresses());
         self.last.extend(lease.addresses().map(|address| (address.family(), address)));
-        self.by_uid.insert(pod.uid.clone(), lease.clone());
+        self.by_uid.insert(pod.uid.clone(), Arc::new(lease.clone()));
         Ok(lease)
     }
 
     /// Replaces the attributes of a pod. They are in force even if its file cannot be written.
     pub fn set_attributes(&mut self, uid: &str, attributes: PodAttributes) -> Result<(), NetworkError> {
-        let Some(lease) = self.by_uid.get_mut(uid) else { return Ok(()) };
+        let Some(lease) = self.by_uid.get_mut(uid).map(Arc::make_mut) else { return Ok(()) };
         let old = std::mem::replace(&mut lease.attributes, attributes);
         if (&old.labels, &old.ports) == (&lease.attributes.labels, &lease.attributes.ports) {
             return Ok(());
@@ -135,15 +136,20 @@ impl Leases {
         for address in lease.addresses() {
             self.used.remove(&address);
         }
-        Ok(self.by_uid.remove(uid))
+        Ok(self.by_uid.remove(uid).map(Arc::unwrap_or_clone))
     }
 
     pub fn get(&self, uid: &str) -> Option<&Lease> {
-        self.by_uid.get(uid)
+        self.by_uid.get(uid).map(Arc::as_ref)
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Lease> {
-        self.by_uid.values()
+        self.by_uid.values().map(Arc::as_ref)
+    }
+
+    /// Returns all leases as they are now, without copying them.
+    pub fn snapshot(&self) -> Vec<Arc<Lease>> {
+        self.by_uid.values().cloned().collect()
     }
 
     /// Returns the first free address after the last assigned one. The first address of the network is the

@@ -141,7 +141,8 @@ impl PolicyController {
             () = self.caches.policies.current(), if !current.policies => {}
             () = self.released.notified(), if has_policies => {}
             change = next_peer_change(self.peers.as_mut(), current.peers) => {
-                return change.is_none_or(|c| c.record(&mut self.enforcer.lock().directory, &self.node_name));
+                let directory = &mut self.enforcer.lock().directory;
+                return change.is_none_or(|change| change.record(directory, &self.node_name, &self.leases.lock()));
             }
             () = self.drift_watch.table_changed() => {
                 let uids: Vec<String> = self.leases.lock().all().map(|lease| lease.uid.clone()).collect();
@@ -171,14 +172,14 @@ impl PolicyController {
                 peers.stop(&self.caches.dir);
                 enforcer.directory = Directory::default();
             }
-            let leases = self.leases.lock().all().cloned().collect();
+            let leases = self.leases.lock().snapshot();
             let snapshot = Snapshot { policies, cluster_policies, leases, nodes: Vec::new(), is_complete };
             return (snapshot, Current { policies: has_current_policies, peers: true });
         }
         let peers = self.peers.get_or_insert_with(|| PeerWatches::start(&self.caches));
         let current = Current { policies: has_current_policies, peers: peers.is_current() };
         while let Some(change) = peers.pending() {
-            change.record(&mut enforcer.directory, &self.node_name);
+            change.record(&mut enforcer.directory, &self.node_name, &self.leases.lock());
         }
         let leases = refresh_leases(&mut self.leases.lock(), peers);
         let identity = |node: &Arc<Node>| {
@@ -217,12 +218,15 @@ async fn next_peer_change(peers: Option<&mut PeerWatches>, was_current: bool) ->
 }
 
 /// Copies changed labels to the leases and returns them. A pod that still runs after its deletion keeps its last labels.
-fn refresh_leases(leases: &mut Leases, peers: &PeerWatches) -> Vec<Lease> {
-    let newer = |lease: &Lease| Some((lease.uid.clone(), peers.newer_identity(lease)?));
+fn refresh_leases(leases: &mut Leases, peers: &PeerWatches) -> Vec<Arc<Lease>> {
+    let newer = |lease: &Lease| {
+        let pod = peers.newer_identity(lease).filter(|pod| !pod.has(&lease.attributes))?;
+        Some((lease.uid.clone(), pod))
+    };
     for (uid, pod) in leases.all().filter_map(newer).collect::<Vec<_>>() {
         if let Err(error) = leases.set_attributes(&uid, pod.attributes()) {
             tracing::warn!(%error, "cannot store the labels of a pod");
         }
     }
-    leases.all().cloned().collect()
+    leases.snapshot()
 }

@@ -25,7 +25,7 @@ use crate::pods::Lease;
 pub struct Snapshot {
     pub policies: Vec<Arc<NetworkPolicy>>,
     pub cluster_policies: Vec<ClusterPolicy>,
-    pub leases: Vec<Lease>,
+    pub leases: Vec<Arc<Lease>>,
     pub nodes: Vec<NodeIdentity>,
     /// A server has sent all objects that the policies depend on.
     pub is_complete: bool,
@@ -128,7 +128,7 @@ impl Enforcer {
 
     /// Returns the families of the node, and those that running pods still have from an earlier configuration.
     fn families(&self, snapshot: &Snapshot) -> Vec<Family> {
-        let of_pods = snapshot.leases.iter().flat_map(Lease::addresses).map(Address::family);
+        let of_pods = snapshot.leases.iter().flat_map(|lease| lease.addresses()).map(Address::family);
         self.stacks.iter().map(Stack::family).chain(of_pods).collect::<BTreeSet<_>>().into_iter().collect()
     }
 

@@ -11,7 +11,7 @@ use super::directory::Directory;
 use super::nodes::NodeIdentity;
 use crate::caches::Caches;
 use crate::pod_network::identity::{PodIdentity, revision};
-use crate::pods::Lease;
+use crate::pods::{Lease, Leases};
 
 const PODS_FILE: &str = "podidentities.json";
 const NAMESPACES_FILE: &str = "namespaces.json";
@@ -100,13 +100,15 @@ impl PeerWatches {
 
 impl PeerChange {
     /// Records the change. Returns whether it may affect the plan of the node `node_name`.
-    pub fn record(self, directory: &mut Directory, node_name: &str) -> bool {
+    pub fn record(self, directory: &mut Directory, node_name: &str, leases: &Leases) -> bool {
         match self {
             PeerChange::Pod(change) => {
                 // A lease keeps the labels of a deleted pod, and has those of a new one from the start.
                 let is_local = change.new.as_ref().is_some_and(|pod| {
                     let is_relabelled = change.old.as_ref().is_some_and(|old| old.labels() != pod.labels());
-                    pod.node_name == node_name && (pod.address.is_some() || is_relabelled)
+                    let lease = pod.metadata.uid.as_ref().and_then(|uid| leases.get(uid));
+                    let is_planned = lease.is_some_and(|lease| pod.has(&lease.attributes));
+                    pod.node_name == node_name && (is_relabelled || (pod.address.is_some() && !is_planned))
                 });
                 let remote = change.new.filter(|pod| pod.node_name != node_name && pod.address.is_some());
                 directory.set_pod(&change.key, remote) || is_local

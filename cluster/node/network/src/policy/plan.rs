@@ -28,7 +28,7 @@ pub struct Inputs<'a> {
     /// In their order within a tier.
     pub cluster_policies: &'a [ClusterPolicy],
     /// All pods of this node.
-    pub leases: &'a [Lease],
+    pub leases: &'a [Arc<Lease>],
     /// Pods that the plan is for, by uid; `None`: all.
     pub subjects: Option<&'a BTreeSet<String>>,
     pub nodes: &'a [NodeIdentity],

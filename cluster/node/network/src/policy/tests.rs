@@ -86,7 +86,7 @@ fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeS
             .map(policy)
             .collect::<Vec<_>>(),
         cluster_policies: &specs.iter().enumerate().filter_map(cluster_policy).collect::<Vec<_>>(),
-        leases: &PODS[..LOCAL].iter().map(lease).collect::<Vec<_>>(),
+        leases: &PODS[..LOCAL].iter().map(lease).map(Arc::new).collect::<Vec<_>>(),
         subjects,
         nodes: &[NodeIdentity {
             labels: labels("node", "2"),

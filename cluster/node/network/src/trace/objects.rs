@@ -174,7 +174,7 @@ impl Objects {
         let inputs = Inputs {
             policies: &self.policies,
             cluster_policies: &self.cluster_policies,
-            leases: &leases.into_values().collect::<Vec<_>>(),
+            leases: &leases.into_values().map(Arc::new).collect::<Vec<_>>(),
             subjects: None,
             nodes: &self.nodes.values().map(|node| NodeIdentity::from_node(node)).collect::<Vec<_>>(),
             family,

@@ -40,7 +40,7 @@ pub fn tests() -> Vec<Trial> {
 fn require(programs: &[&str]) {
     for program in ["kubeadm", "kubelet"].iter().chain(programs) {
         let found = std::process::Command::new(program).arg("--help").output();
-        assert!(found.is_ok(), "{program} is not on the PATH: see docs/develop/contributing.md");
+        assert!(found.is_ok(), "{program} is not on the PATH: see docs/develop/release.md");
     }
 }
 

@@ -102,7 +102,7 @@ fn spawn(dir: &Path, line: &str) -> Child {
         .stderr(Stdio::null())
         .spawn();
     spawned.unwrap_or_else(|error| {
-        panic!("{} must be on the PATH, see docs/develop/contributing.md: {error}", words[0])
+        panic!("{} must be on the PATH, see docs/develop/release.md: {error}", words[0])
     })
 }
 

@@ -19,7 +19,7 @@
 //!    because a Deployment or Job would replace it at once.
 //! 6. Return. A killed pod starts again only after its node has written a new declaration.
 //!
-//! `docs/operate/failures.md` lists the assumptions about clocks, the kernel and administrators.
+//! `docs/operate/fencing.md` lists the assumptions about clocks, the kernel and administrators.
 //!
 //! Invariant: no container of a released pod runs. It follows from these rules, which `chaos-tests/fencing-model` checks:
 //!

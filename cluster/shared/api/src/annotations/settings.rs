@@ -68,10 +68,10 @@ settings! {
         see "workloads/undo.md#delete-protection";
     /// Fences the pods that must not run twice, unless they decline it.
     FENCE_BY_DEFAULT = "trireme.io/fence-by-default" on "the Namespace `kube-system`" is (Switch)
-        see "operate/failures.md#ask-for-fencing";
+        see "operate/fencing.md#ask-for-fencing";
     /// Asks for fencing, or declines it.
     FENCING = "trireme.io/fencing" on "Pod, workload, Namespace" is (Switch)
-        see "operate/failures.md#ask-for-fencing";
+        see "operate/fencing.md#ask-for-fencing";
     /// Decides whether the node keeps the data of a deleted local volume.
     KEEP_DATA = "trireme.io/keep-data" on "claim, PersistentVolume, StorageClass" is (InheritedSwitch)
         see "workloads/volumes.md#data-of-deleted-volumes";

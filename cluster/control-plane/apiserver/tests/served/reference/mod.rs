@@ -94,7 +94,13 @@ async fn the_responses_are_those_of_kubernetes() {
             .iter()
             .map(|row| (format!("{} {} = {}", row.verb, row.pointer, row.value), &row.response));
         let expected = [("create".to_owned(), &group.response)].into_iter().chain(rows);
-        for ((request, expected), found) in expected.zip(server.responses(&group).await) {
+        for ((request, expected), mut found) in expected.zip(server.responses(&group).await) {
+            // Autoscalers have a generation since 1.37.
+            if group.url.starts_with("/apis/autoscaling/")
+                && let Some(fields) = found.as_object_mut()
+            {
+                fields.remove("/metadata/generation");
+            }
             if found != *expected && !expected.is_null() {
                 let name = &group.object["metadata"]["name"];
                 differences.push(format!(

@@ -183,3 +183,29 @@ async fn bounds_apply_without_metrics_and_failures_are_conditions() {
     assert!(message.ends_with("current scale: workers.example.com \"missing\" not found"), "{message}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_status_names_the_generation_of_the_spec_in_both_versions() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    add_autoscaler(&admin, "a", "missing", json!({})).await;
+    let behavior = json!({"autoscaling.alpha.kubernetes.io/behavior": r#"{"ScaleUp":{"StabilizationWindowSeconds":7}}"#});
+    for (version, patch, generation) in [
+        ("v2", json!({"metadata": {"labels": {"a": "b"}}}), 1),
+        ("v1", json!({"metadata": {"labels": {"a": "c"}}}), 1),
+        ("v2", json!({"spec": {"maxReplicas": 5}}), 2),
+        ("v1", json!({"spec": {"maxReplicas": 6}}), 3),
+        ("v1", json!({"metadata": {"annotations": behavior}}), 4),
+    ] {
+        let path = format!("{}/a", AUTOSCALERS.replace("v2", version));
+        assert_eq!(
+            admin.merge(&path, &patch).await.expect(200)["metadata"]["generation"],
+            generation,
+            "{patch}"
+        );
+        wait_for(&admin, AUTOSCALERS, |event| event["object"]["status"]["observedGeneration"] == generation)
+            .await;
+    }
+    cluster.stop().await;
+}

@@ -20,6 +20,7 @@ pub const HORIZONTAL_POD_AUTOSCALER_V1: Builtin =
         .short(&["hpa"])
         .categories(&["all"])
         .subresources(&[("status", "HorizontalPodAutoscaler", GET_PATCH_UPDATE)])
+        .generation()
         .stored_as("autoscaling", "v2")
         .columns(HORIZONTAL_POD_AUTOSCALER_COLUMNS)
         .strategy(&v1::OldAutoscaler);
@@ -30,6 +31,7 @@ pub const HORIZONTAL_POD_AUTOSCALER_V2: Builtin =
         .short(&["hpa"])
         .categories(&["all"])
         .subresources(&[("status", "HorizontalPodAutoscaler", GET_PATCH_UPDATE)])
+        .generation()
         .columns(HORIZONTAL_POD_AUTOSCALER_COLUMNS)
         .strategy(&Autoscaler);
 

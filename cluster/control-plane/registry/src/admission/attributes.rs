@@ -28,6 +28,16 @@ const EXEMPT: [&str; 6] = [
     "MutatingAdmissionPolicyBinding",
 ];
 
+/// Reviews, which are never stored. A webhook or policy for them could lock out all users.
+pub(crate) const REVIEWS: [(&str, &str); 6] = [
+    ("authentication.k8s.io", "selfsubjectreviews"),
+    ("authentication.k8s.io", "tokenreviews"),
+    ("authorization.k8s.io", "localsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectrulesreviews"),
+    ("authorization.k8s.io", "subjectaccessreviews"),
+];
+
 /// Everything about a request except the object, which the admission stages change.
 #[derive(Clone, Copy)]
 pub struct Attributes<'a> {
@@ -112,7 +122,9 @@ impl<'a> Attributes<'a> {
     /// Returns whether webhooks and policies are skipped.
     pub fn is_exempt(&self) -> bool {
         let kind = self.kind();
-        kind.group == "admissionregistration.k8s.io" && EXEMPT.contains(&kind.kind)
+        let (group, resource, _) = self.target();
+        (kind.group == "admissionregistration.k8s.io" && EXEMPT.contains(&kind.kind))
+            || REVIEWS.contains(&(group, resource))
     }
 
     /// Returns where to record warnings and audit annotations; none for writes by the server itself.

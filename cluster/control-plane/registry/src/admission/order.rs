@@ -25,7 +25,7 @@ use super::plugins::{
     priority, runtime_class, service_account,
 };
 use super::unreadable;
-use super::warnings::{cluster_policies, dns_config};
+use super::warnings::{cluster_policies, dns_config, webhook_rules};
 use crate::write::{Operation, TxnAdditions};
 
 /// Configuration and counters of single plugins.
@@ -306,6 +306,13 @@ const PLUGINS: &[Plugin] = &[
         dns_config::is_target,
         Step::Validate(|_, a, config_map, _| {
             dns_config::warn(a, config_map);
+            Ok(())
+        }),
+    ),
+    always(
+        webhook_rules::is_target,
+        Step::Validate(|_, a, configuration, _| {
+            webhook_rules::warn(a, configuration);
             Ok(())
         }),
     ),

@@ -17,10 +17,9 @@ pub(super) fn refusal(error: &DecryptError) -> Status {
 pub(super) fn is_exempt(attributes: &Attributes<'_>) -> bool {
     let is_own = attributes.write.user.node() == Some(attributes.name);
     match attributes.target() {
-        ("authentication.k8s.io" | "authorization.k8s.io", ..) => true,
         // Heartbeats: without them, healthy pods would be stopped.
         ("coordination.k8s.io", "leases", "") | ("", "nodes", "status") if is_own => true,
-        // The server's own objects, and the configuration itself.
+        // The server's own objects, reviews, and the configuration itself.
         _ => attributes.write.request.is_none() || attributes.is_exempt(),
     }
 }

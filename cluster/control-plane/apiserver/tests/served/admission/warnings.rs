@@ -161,3 +161,28 @@ async fn ignored_fields_cause_warnings() {
         admin.merge(&format!("{pods}/b"), &json!({"metadata": {"labels": {"c": value}}})).await.expect(200);
     }
 }
+
+#[tokio::test]
+async fn a_webhook_for_reviews_causes_a_warning() {
+    let cluster = Cluster::start().await;
+    for (group, resource, warns) in [
+        ("authorization.k8s.io", "subjectaccessreviews", true),
+        ("*", "tokenreviews", true),
+        ("example.com", "tokenreviews", false),
+        ("*", "*", false),
+    ] {
+        let rule =
+            json!({"operations": ["*"], "apiGroups": [group], "apiVersions": ["*"], "resources": [resource]});
+        let webhook = json!({"name": "a.example.com", "clientConfig": {"url": "https://127.0.0.1/"},
+            "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule]});
+        for kind in ["mutating", "validating"] {
+            let path =
+                format!("/apis/admissionregistration.k8s.io/v1/{kind}webhookconfigurations?dryRun=All");
+            let configuration = json!({"metadata": {"name": "a"}, "webhooks": [webhook]});
+            let answer = cluster.admin().post(&path, &configuration).await;
+            assert_eq!(has_warning(&answer), warns, "{kind} {group} {resource}");
+            answer.expect(201);
+        }
+    }
+    cluster.stop().await;
+}

@@ -396,6 +396,32 @@ async fn injected_containers_mount_the_service_account_token() {
 }
 
 #[tokio::test]
+async fn reviews_reach_no_webhook_but_requests_for_tokens_do() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    admin.post(accounts, &json!({"metadata": {"name": "a"}})).await.expect(201);
+    let hooks = Hooks::start(&cluster.pki, |_, _| deny("no")).await;
+    let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]});
+    for path in [MUTATING, VALIDATING] {
+        configure(&admin, path, "all", &[hooks.webhook("all", std::slice::from_ref(&rule))]).await;
+    }
+    let access = json!({"user": "u", "resourceAttributes": {"namespace": "default", "verb": "get"}});
+    for (path, spec) in [
+        ("authentication.k8s.io/v1/tokenreviews", &json!({"token": "t"})),
+        ("authentication.k8s.io/v1/selfsubjectreviews", &json!({})),
+        ("authorization.k8s.io/v1/subjectaccessreviews", &access),
+        ("authorization.k8s.io/v1/namespaces/default/localsubjectaccessreviews", &access),
+        ("authorization.k8s.io/v1/selfsubjectaccessreviews", &access),
+        ("authorization.k8s.io/v1/selfsubjectrulesreviews", &json!({"namespace": "default"})),
+    ] {
+        admin.post(&format!("/apis/{path}"), &json!({"spec": spec})).await.expect(201);
+    }
+    admin.post(&format!("{accounts}/a/token"), &json!({"spec": {}})).await.expect(400);
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn webhook_selectors_equivalent_versions_and_exemptions() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();

@@ -4,3 +4,4 @@ pub(crate) mod cluster_policies;
 pub(crate) mod dns_config;
 pub(crate) mod ignored_fields;
 pub(crate) mod unserved;
+pub(crate) mod webhook_rules;

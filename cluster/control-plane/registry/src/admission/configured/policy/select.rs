@@ -11,16 +11,6 @@ use super::index::{Binding, Bound, Policy};
 use super::params;
 use crate::admission::Attributes;
 
-/// Reviews, which are never stored. A policy for them could lock out all users.
-const EXEMPT: [(&str, &str); 6] = [
-    ("authentication.k8s.io", "selfsubjectreviews"),
-    ("authentication.k8s.io", "tokenreviews"),
-    ("authorization.k8s.io", "localsubjectaccessreviews"),
-    ("authorization.k8s.io", "selfsubjectaccessreviews"),
-    ("authorization.k8s.io", "selfsubjectrulesreviews"),
-    ("authorization.k8s.io", "subjectaccessreviews"),
-];
-
 /// A policy that matches a request.
 pub(super) struct Invocation<'p, P> {
     pub policy: &'p Policy<P>,
@@ -43,10 +33,6 @@ pub(super) type Step<'p, P> = Result<Invocation<'p, P>, InvalidPolicy<'p, P>>;
 /// Returns whether any policy may match the request. Costs nothing if there are none.
 pub(crate) fn may_match_any<P>(policies: &[Bound<P>], attributes: &Attributes<'_>) -> bool {
     if policies.is_empty() || attributes.is_exempt() {
-        return false;
-    }
-    let own = attributes.resource();
-    if EXEMPT.contains(&(own.group.as_str(), own.plural.as_str())) {
         return false;
     }
     let mut resources = Resources::of(attributes);

@@ -3,7 +3,6 @@
 //!
 //! - Heartbeats wait less than half a second: leases of servers and nodes, and a node's own status. Without them the
 //!   cluster would replace healthy pods.
-//! - Token and access reviews: without them no user could be authenticated or authorized.
 //! - The namespace kube-system: it contains what is needed to restore a webhook.
 //! - The servers themselves, their controllers and the scheduler, except when they create or change workloads: pods,
 //!   and objects from which pods are created. There policy webhooks apply to them as to the users for whom they act.
@@ -59,8 +58,7 @@ impl Case<'_> {
         if own_status || own_lease || (is_server && is_lease) {
             return Caller::Heartbeat;
         }
-        let exempt = matches!(self.group, "authentication.k8s.io" | "authorization.k8s.io")
-            || (self.exempts_system_namespace && self.namespace == "kube-system")
+        let exempt = (self.exempts_system_namespace && self.namespace == "kube-system")
             || (is_server && !self.changes_workloads())
             || node.is_some_and(|node| self.is_owned_by_node(node));
         if exempt { Caller::Exempt } else { Caller::Ordinary }
@@ -115,7 +113,6 @@ mod tests {
             (&person, "CREATE core pods kube-system", Exempt),
             (&person, "CREATE core pods a", Ordinary),
             (&person, "UPDATE coordination.k8s.io leases a", Ordinary),
-            (&person, "CREATE authorization.k8s.io subjectaccessreviews -", Exempt),
             (&person, "CREATE rbac.authorization.k8s.io roles a", Ordinary),
         ];
         for (user, text, expected) in table {

@@ -22,7 +22,7 @@ use checks::Checks;
 /// The name of a test, the traits of its machine, and its steps.
 type Row = (&'static str, &'static str, fn(Machine, &Checks));
 
-/// A boot is slow, so traits that do not affect each other share a machine. `docs/reference/testing.md` has this table.
+/// A boot is slow, so traits that do not affect each other share a machine. `chaos-tests/README.md` has this table.
 const MACHINES: &[Row] = &[
     (
         "ufw_and_docker",

@@ -14,6 +14,7 @@ tee() { command tee "$@" <<<"$(cat)"; }
 step_one() { echo one >>../ran; echo output; [ ! -e ../edit ] || touch file; }
 step_two() { echo two >>../ran; [ ! -e ../fail ]; true; }
 step_the_last() { echo last >>../ran; [ ! -e ../stop ] || kill -9 $$; }
+[ ! -e ../steps ] || . ../steps
 for name in $(remaining_steps one two the-last); do run_and_record "$name"; done
 print_results one two the-last"#;
 
@@ -25,17 +26,23 @@ fn shell(dir: &Path, script: &str) -> Command {
 }
 
 #[test]
-fn only_steps_that_have_passed_on_the_same_commit_are_skipped() {
+fn only_steps_that_have_passed_with_the_same_sources_are_skipped() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("repository")).unwrap();
-    let commit = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false commit -q --allow-empty -m test";
+    let commit = "git add . && git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false commit -q --allow-empty -m test";
     for (change, ran, table) in [
         (&*format!("git init -q && {commit} && touch ../fail ../stop"), "one two last", ""),
         ("rm ../stop", "last two", "2 of 3 steps have passed"),
         ("rm ../fail", "two", "3 of 3 steps have passed"),
         ("true", "", "3 of 3 steps have passed"),
-        (commit, "one two last", "3 of 3 steps have passed"),
-        (&format!("{commit} && touch ../edit"), "one two last", "0 of 3 steps have passed"),
+        (&format!("mkdir docs && touch README.md docs/a.png && {commit}"), "", "3 of 3 steps have passed"),
+        (
+            &format!("echo 'step_two() {{ echo two >>../ran; }}' >../steps && {commit}"),
+            "two",
+            "3 of 3 steps have passed",
+        ),
+        (&format!("touch a.rs && {commit}"), "one two last", "3 of 3 steps have passed"),
+        (&format!("touch b.rs && {commit} && touch ../edit"), "one two last", "0 of 3 steps have passed"),
         ("true", "one two last", "0 of 3 steps have passed"),
         ("true", "one two last", "0 of 3 steps have passed"),
     ] {

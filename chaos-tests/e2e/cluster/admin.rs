@@ -1,6 +1,6 @@
 //! `trireme admin`: members, snapshots, a lost data directory, a lost quorum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Output, Stdio};
 
 use crate::cluster::support::local::{Cluster, program, text};
@@ -48,6 +48,10 @@ pub fn members_and_snapshots(cluster: &Cluster) {
     assert!(!refused.status.success() && text(&refused).contains("--pki"), "{}", text(&refused));
     let keys = data_path(cluster, "server-1/pki");
     succeeded(&admin(cluster, &["snapshot", "restore", &file, "--data-dir", &into, "--pki", &keys]));
+    let saved = [(); 4].map(|()| succeeded(&admin(cluster, &["snapshot", "save"])));
+    let names =
+        saved.iter().filter_map(|text| text.split_whitespace().find(|word| word.starts_with("trireme-")));
+    assert_eq!(names.collect::<BTreeSet<_>>().len(), saved.len(), "each backup has its own file: {saved:?}");
 }
 
 pub fn lost_data_dir(cluster: &Cluster) {

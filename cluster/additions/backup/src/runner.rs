@@ -29,6 +29,8 @@ use crate::writer::{WriteError, write};
 const MAX_SLEEP: Duration = Duration::from_secs(600);
 /// Delay before a failed request to the API is repeated.
 const API_RETRY: Duration = Duration::from_secs(5);
+/// Delay of a backup whose name is taken.
+const NAME_RETRY: Duration = Duration::from_millis(100);
 
 /// Reason why there is no new backup.
 #[derive(Debug, thiserror::Error)]
@@ -243,9 +245,15 @@ impl Runner {
     /// Makes a backup and deletes expired ones.
     async fn back_up(&self, cluster_uid: &str, record: &Record) -> Result<Finished, BackupError> {
         let Options { server, target, public_key, .. } = &self.options;
-        let at = Timestamp::now();
+        let name_at = |time| BackupName::new(cluster_uid, time, server, public_key.is_some()).to_string();
+        let mut at = Timestamp::now();
+        // Names have whole seconds, and a file would replace an earlier one of its name.
+        while record.backups.iter().any(|earlier| earlier.name == name_at(at)) {
+            tokio::time::sleep(NAME_RETRY).await;
+            at = Timestamp::now();
+        }
+        let name = name_at(at);
         let begun = Instant::now();
-        let name = BackupName::new(cluster_uid, at, server, public_key.is_some()).to_string();
         let storage = target.open()?;
         let snapshot = self.store.snapshot().await?;
         // After the snapshot was taken: servers store a new key before objects are encrypted with it.

@@ -99,6 +99,7 @@ pub fn run() {
         random: Xoshiro256PlusPlus::seed_from_u64(seed),
         disturbances: Vec::new(),
         victims: Vec::new(),
+        has_unclaimed_data: false,
         restores: 0,
         refusals: 0,
     };
@@ -127,6 +128,8 @@ struct SeededRun<'a> {
     random: Xoshiro256PlusPlus,
     disturbances: Vec<Option<Disturbance>>,
     victims: Vec<Option<Victim>>,
+    /// A restore under another name has copied the data of a deletion, which the nodes therefore still keep.
+    has_unclaimed_data: bool,
     restores: usize,
     refusals: usize,
 }
@@ -193,6 +196,7 @@ impl SeededRun<'_> {
         assert_same(&of_new_owner, &lab.contents(SHOP));
         self.check_isolation();
         lab.delete_namespace(COPY);
+        self.has_unclaimed_data = true;
     }
 
     fn replace_claim(&mut self, before: &Before) {
@@ -237,6 +241,10 @@ impl SeededRun<'_> {
         let Some((_, choices)) = plan.split_once("Choose --revision ") else {
             return undo;
         };
+        assert!(
+            self.has_unclaimed_data,
+            "only the last deletion has data, but undo asks for a choice: {plan}"
+        );
         self.refuse(&format!("{undo} --yes"), &["was deleted several times"]);
         let (last, _) = choices.split_once(' ').expect("a description after the revision");
         format!("{undo} --revision {last}")

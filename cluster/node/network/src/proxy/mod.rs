@@ -5,7 +5,7 @@
 //! - `state.rs` pure: all frontends; computes the delta for the kernel when an owner's rules change
 //! - `ruleset.rs` the table: its fixed chains, and the batch for a delta; `changes.rs` the changes of its sets;
 //!   `encoding.rs` encodes keys and values; `random.rs` draws the number of an endpoint
-//! - `conntrack.rs` deletes UDP flows and unanswered TCP flows to removed endpoints
+//! - `conntrack.rs` deletes UDP flows and unanswered TCP flows to removed endpoints; `removals.rs` collects those of TCP
 //! - `sync.rs` applies changes to the kernel
 //!
 //! The table has no chain per Service. A frontend (address, protocol, port) is an element of a verdict map
@@ -18,6 +18,7 @@ mod conntrack;
 mod encoding;
 mod endpoints;
 mod random;
+mod removals;
 mod ruleset;
 mod service;
 mod state;

@@ -1,6 +1,6 @@
 //! Desired state of the kernel's table, and the deltas between two states. Pure.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
 use super::service::{Backend, Frontend, Masquerade, ServiceRules, Target};
@@ -77,18 +77,6 @@ impl Delta {
     /// Returns whether UDP frontends change, so that flows may be stale.
     pub fn changes_udp(&self) -> bool {
         self.slots.keys().any(|s| s.frontend.protocol == Protocol::Udp)
-    }
-
-    /// Returns the endpoints that TCP frontends lose.
-    pub fn removed_tcp_endpoints(&self) -> HashSet<SocketAddr> {
-        let endpoints = |installed: &Option<InstalledTarget>| match installed {
-            Some(InstalledTarget { target: Target::Balance(backend), .. }) => {
-                backend.endpoints.iter().copied().collect()
-            }
-            _ => HashSet::new(),
-        };
-        let changes = self.slots.iter().filter(|(slot, _)| slot.frontend.protocol == Protocol::Tcp);
-        changes.flat_map(|(_, (old, new))| &endpoints(old) - &endpoints(new)).collect()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Applies the desired state to the kernel.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::conntrack::{self, Flow, FlowKind, StaleFlowFilter};
 use super::random::RandomSource;
+use super::removals::Removals;
 use super::ruleset::{self, RulesetConfig, TABLE};
 use super::service::{Frontend, Masquerade, ServiceRules};
 use super::state::{Class, Delta, Owner, Scope, State};
@@ -53,8 +54,8 @@ pub struct Proxy {
 /// Time in which a removed endpoint can still answer the connections that were on their way to it.
 const ANSWER_TIME: Duration = Duration::from_millis(500);
 /// Each list walks the kernel's whole table of flows. The pause after it is this many times as long, up to a limit.
-const PAUSE_PER_LIST: u32 = 100;
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+const PAUSE_PER_LIST: u32 = 25;
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Time for which the table may lag behind the Services before the proxy is unhealthy.
 const MAX_LAG: Duration = Duration::from_secs(60);
@@ -93,8 +94,7 @@ struct Inner {
     table: TableState,
     /// Ranges of cluster IPs.
     service_ranges: Vec<IpNet>,
-    /// Endpoints of TCP that may still have unanswered flows.
-    removed_endpoints: HashSet<SocketAddr>,
+    removals: Removals,
 }
 
 /// State of the kernel's table.
@@ -123,7 +123,7 @@ impl Proxy {
             state: State::default(),
             table: TableState::Inherited,
             service_ranges: Vec::new(),
-            removed_endpoints: HashSet::new(),
+            removals: Removals::default(),
         };
         let synced = watch::Sender::new(false);
         let last_sync = Mutex::new(LastSync { at: None, unsynced_since: Some(Instant::now()) });
@@ -169,6 +169,7 @@ impl Proxy {
     /// Records the changes and writes the whole table in one transaction.
     pub fn load(&self, changes: Vec<Change>) -> Result<(), SyncError> {
         let mut inner = self.inner.lock();
+        inner.removals.are_unknown = true;
         let delta = self.update(&mut inner, changes);
         self.rewrite(&mut inner, &delta)?;
         let is_used = |family| self.configs.iter().any(|config| config.cluster_cidr.family() == family);
@@ -272,8 +273,8 @@ impl Proxy {
     /// Records changes of the desired state.
     fn update(&self, inner: &mut Inner, changes: Vec<Change>) -> Delta {
         let delta = inner.state.update(changes);
-        inner.removed_endpoints.extend(delta.removed_tcp_endpoints());
-        if !inner.removed_endpoints.is_empty() {
+        inner.removals.add(&delta);
+        if !inner.removals.is_empty() {
             self.has_removed_endpoints.notify_one();
         }
         delta
@@ -284,16 +285,16 @@ impl Proxy {
         loop {
             self.has_removed_endpoints.notified().await;
             let proxy = self.clone();
-            let take = spawn_blocking(move || std::mem::take(&mut proxy.inner.lock().removed_endpoints));
+            let take = spawn_blocking(move || std::mem::take(&mut proxy.inner.lock().removals));
             // The tokio runtime is shutting down.
-            let Ok(endpoints) = take.await else { return };
-            if endpoints.is_empty() {
+            let Ok(removals) = take.await else { return };
+            if removals.is_empty() {
                 continue;
             }
             sleep(ANSWER_TIME).await;
             let proxy = self.clone();
             let begun = Instant::now();
-            if let Ok(Err(error)) = spawn_blocking(move || proxy.delete_unanswered_flows_to(&endpoints)).await
+            if let Ok(Err(error)) = spawn_blocking(move || proxy.delete_unanswered_flows_to(&removals)).await
             {
                 tracing::warn!(%error, "cannot delete the unanswered connections to removed endpoints");
             }
@@ -302,11 +303,11 @@ impl Proxy {
     }
 
     /// Uses its own socket, so that changes of the table do not wait for the list.
-    fn delete_unanswered_flows_to(&self, endpoints: &HashSet<SocketAddr>) -> Result<(), SyncError> {
+    fn delete_unanswered_flows_to(&self, removals: &Removals) -> Result<(), SyncError> {
         let socket = Socket::open().map_err(|error| SyncError::Conntrack(error.into()))?;
         self.delete_flows(&socket, FlowKind::UnansweredTcp, |flow| {
-            endpoints.contains(&flow.reply.source)
-                && self.stale_flow_filter(&self.inner.lock(), &BTreeSet::new()).is_stale(flow)
+            removals.may_contain(flow.reply.source)
+                && self.stale_flow_filter(&self.inner.lock(), &removals.frontends).is_stale(flow)
         })
     }
 

@@ -1,33 +1,68 @@
 //! New connections to a Service while its endpoints change.
 
 use std::io::ErrorKind;
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use serde_json::json;
 use test_support::wait;
 
-use crate::lab::{Lab, eventually};
+use crate::lab::{Lab, Namespace, eventually};
 use crate::{SERVICE, spec};
 
 const CHANGES: usize = 100;
+const NODE_PORT: &str = "192.0.2.1:30080";
+/// They end long before the kernel forgets an unanswered flow, which takes two minutes.
+const ATTEMPTS: usize = 20;
 
-#[test]
-fn a_port_whose_connection_got_no_answer_reaches_the_next_endpoint() {
-    let lab = Lab::new(1);
+/// Lets the only endpoint of a Service fall silent, and leaves a connection to `address` unanswered. `replace` gets the
+/// client and the address of another pod, which a connection from the same port must then reach.
+fn reaches_the_next_endpoint(address: &str, replace: fn(&mut Lab, &Namespace, Ipv4Addr)) {
+    let mut lab = Lab::new(1);
     let [client, dead, next] = ["client", "dead", "next"].map(|name| lab.nodes[0].pod(name, &[]));
     dead.namespace.serve("dead", 8080);
     next.namespace.serve("next", 8080);
-    lab.api.service("web", spec(json!({"ports": [{"name": "tcp", "protocol": "TCP", "port": 80}]})));
+    lab.api.service("web", spec(json!({"type": "NodePort"})));
     lab.api.endpoints("web", &[(dead.ip, "n1")]);
-    eventually("the Service answers", || client.namespace.tcp(SERVICE).is_ok());
+    eventually("the Service answers", || client.namespace.tcp(address).is_ok());
     dead.namespace.nft("table ip test { chain input { type filter hook input priority 0; drop; }; }");
     client.namespace.sh("echo 20000 20000 > /proc/sys/net/ipv4/ip_local_port_range");
-    assert_eq!(client.namespace.tcp(SERVICE).unwrap_err().kind(), ErrorKind::TimedOut);
+    assert_eq!(client.namespace.tcp(address).unwrap_err().kind(), ErrorKind::TimedOut);
 
-    lab.api.endpoints("web", &[(next.ip, "n1")]);
-    // The attempts end long before the kernel forgets the flow, which takes two minutes.
-    let answer = (0..20).find_map(|_| client.namespace.tcp(SERVICE).ok());
-    assert_eq!(answer, Some(format!("next {}", client.ip)));
+    replace(&mut lab, &client.namespace, next.ip);
+    let mut timeouts = 0;
+    let answer = eventually("the Service answers again", || {
+        let answer = client.namespace.tcp(address);
+        timeouts += usize::from(answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut));
+        assert!(timeouts < ATTEMPTS, "connections still go to the silent endpoint");
+        answer.ok()
+    });
+    assert!(answer.starts_with("next "), "{answer}");
+}
+
+#[test]
+fn a_port_whose_connection_got_no_answer_reaches_the_next_endpoint() {
+    reaches_the_next_endpoint(SERVICE, |lab, _, next| lab.api.endpoints("web", &[(next, "n1")]));
+}
+
+#[test]
+fn an_unanswered_connection_is_forgotten_when_a_node_port_loses_its_last_endpoint() {
+    reaches_the_next_endpoint(NODE_PORT, |lab, client, next| {
+        lab.api.endpoints("web", &[]);
+        let is_refused =
+            |_| client.tcp(NODE_PORT).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+        assert!((0..ATTEMPTS).any(is_refused));
+        lab.api.endpoints("web", &[(next, "n1")]);
+    });
+}
+
+#[test]
+fn an_unanswered_connection_is_forgotten_when_its_endpoint_was_removed_without_the_agent() {
+    reaches_the_next_endpoint(SERVICE, |lab, _, next| {
+        lab.nodes[0].stop();
+        lab.api.endpoints("web", &[(next, "n1")]);
+        lab.nodes[0].restart(&lab.api);
+    });
 }
 
 #[test]

@@ -218,7 +218,7 @@ fn read(path: &Path) -> String {
 }
 
 struct Count {
-    /// What the client saw of each.
+    /// Times, DNS response and HTTP response of each failed request.
     failed: Vec<String>,
     succeeded: usize,
 }

@@ -12,10 +12,10 @@ mod support;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use backup::environment::FILES_VARIABLE;
 use command_line::Arguments;
-use support::allocator;
+use support::{allocator, heap_profile};
 use terminal::errors;
 
 #[global_allocator]
@@ -62,6 +62,7 @@ fn run() -> Result<()> {
     let arguments = Arguments::from_words(&words).unwrap_or_else(|error| error.exit());
     if arguments.is_daemon() {
         disable_huge_pages();
+        heap_profile::start().context("cannot start the heap profile")?;
     }
     if !arguments.is_daemon() && std::env::var_os(FILES_VARIABLE).is_none() {
         // SAFETY: no other thread exists yet.

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use mimalloc::MiMalloc;
 
+use super::heap_profile::{note_allocated, note_freed};
+
 /// Alignment of cached blocks, and the step between their sizes up to [`MAX_SMALL_SIZE`].
 const STEP: usize = 16;
 const MAX_SMALL_SIZE: usize = 1 << 10;
@@ -147,24 +149,26 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if layout.align() > STEP {
             // SAFETY: the size is not zero.
-            return unsafe { MiMalloc.alloc(layout) };
+            return note_allocated(unsafe { MiMalloc.alloc(layout) }, layout.size());
         }
         let class = class_of(layout);
         let cached = class.and_then(|class| FREE.try_with(|free| free.pop(class)).ok()?);
-        cached.unwrap_or_else(|| mi_malloc(class.map_or(layout, layout_of).size()).cast())
+        let block = cached.unwrap_or_else(|| mi_malloc(class.map_or(layout, layout_of).size()).cast());
+        note_allocated(block, layout.size())
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         if layout.align() > STEP {
             // SAFETY: the size is not zero.
-            return unsafe { MiMalloc.alloc_zeroed(layout) };
+            return note_allocated(unsafe { MiMalloc.alloc_zeroed(layout) }, layout.size());
         }
-        mi_zalloc(class_of(layout).map_or(layout, layout_of).size()).cast()
+        note_allocated(mi_zalloc(class_of(layout).map_or(layout, layout_of).size()).cast(), layout.size())
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        note_freed(block, layout.size());
         let class = class_of(layout);
         // SAFETY: the caller gives up a block that was allocated for this layout.
         unsafe {
@@ -179,19 +183,22 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller passes a valid size, and a block that was allocated for `layout`.
         unsafe {
             let resized = Layout::from_size_align_unchecked(size, layout.align());
-            match (class_of(layout), class_of(resized)) {
-                (None, None) if layout.align() > STEP => MiMalloc.realloc(block, layout, size),
-                (None, None) => mi_realloc(block.cast(), size).cast(),
-                (old, new) if old == new => block,
-                _ => {
-                    let moved = self.alloc(resized);
-                    if !moved.is_null() {
-                        ptr::copy_nonoverlapping(block, moved, size.min(layout.size()));
-                        self.dealloc(block, layout);
-                    }
-                    moved
+            let class = class_of(layout);
+            if class != class_of(resized) {
+                let moved = self.alloc(resized);
+                if !moved.is_null() {
+                    ptr::copy_nonoverlapping(block, moved, size.min(layout.size()));
+                    self.dealloc(block, layout);
                 }
+                return moved;
             }
+            note_freed(block, layout.size());
+            let resized = match class {
+                Some(_) => block,
+                None if layout.align() > STEP => MiMalloc.realloc(block, layout, size),
+                None => mi_realloc(block.cast(), size).cast(),
+            };
+            note_allocated(resized, size)
         }
     }
 }

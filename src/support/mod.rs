@@ -2,6 +2,7 @@
 
 pub mod allocator;
 pub mod config;
+pub mod heap_profile;
 pub mod help;
 pub mod image_api;
 pub mod log_archive;

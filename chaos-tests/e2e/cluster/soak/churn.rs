@@ -13,11 +13,12 @@ use super::Soak;
 use super::manifests::{self, collection, object, path};
 use crate::cluster::images::BUSYBOX;
 use crate::cluster::support::local::{REGISTRY_PORT, text};
-use crate::cluster::support::oci;
+use crate::cluster::support::{oci, tools};
 use crate::cluster::undo::lab::User;
 
 /// Each gets the number of the hour in the month.
-pub const ACTIVITIES: [fn(&Soak, usize); 7] = [jobs, rollout, preview, operator, clients, node, backups];
+pub const ACTIVITIES: [fn(&Soak, usize); 9] =
+    [jobs, rollout, preview, operator, clients, node, backups, questions, manifest];
 
 /// A CronJob that runs every five minutes has as many.
 const JOBS: usize = 12;
@@ -103,7 +104,7 @@ fn rollout(soak: &Soak, hour: usize) {
     await_rollout(soak, WEB);
 }
 
-/// Deploys a branch into a namespace of its own, and deletes that.
+/// Deploys a branch into a namespace of its own, and deletes that. Twice a day, the deletion is undone and repeated.
 fn preview(soak: &Soak, hour: usize) {
     let name = format!("preview-{hour}");
     let namespace = object("v1", "Namespace", &name, json!({}));
@@ -111,7 +112,18 @@ fn preview(soak: &Soak, hour: usize) {
     let objects =
         [vec![quota], manifests::application("web", &format!("{name}.localhost")), manifests::writer("data")];
     deploy(soak, &namespace, &objects.concat());
-    delete(soak, "", &[namespace]);
+    delete(soak, "", std::slice::from_ref(&namespace));
+    if hour % 12 == 3 {
+        let pod = format!("/api/v1/namespaces/{name}/pods/data");
+        // A kill can also end the command after its last change.
+        wait::until("the namespace is back", || {
+            wait::check(soak.admin.run(&format!("undo namespace/{name} --yes")), |output| {
+                output.status.success() || is_ready(&soak.admin.get(&pod))
+            })
+        });
+        await_state(soak, &pod, is_ready);
+        delete(soak, "", &[namespace]);
+    }
 }
 
 /// Installs an operator, uses its kind under a quota, and removes it.
@@ -171,13 +183,39 @@ fn backups(soak: &Soak, hour: usize) {
         "volume backup -n shop ledger",
         "logs -n shop --limit 10 1999",
         "history -n shop deploy/web",
+        "volume data -n shop ledger",
+        "volume verify -n shop",
     ];
-    if let Some(command) = commands.get(hour % 6) {
-        wait::until(command, || {
-            let output = soak.admin.run(command);
-            if output.status.success() { Ok(()) } else { Err(text(&output)) }
-        });
+    run_until_success(soak, commands[hour % commands.len()]);
+}
+
+/// Asks for verdicts and predictions.
+fn questions(soak: &Soak, hour: usize) {
+    let rehearsal =
+        format!("rehearse -- {} -n shop scale deploy/web --replicas=3", tools::kubectl().display());
+    let commands = ["why -A", "why -n shop deploy/web", "why --if-drained node/node-2", "status"];
+    run_until_success(soak, if hour % 12 == 7 { &rehearsal } else { commands[hour % commands.len()] });
+}
+
+fn run_until_success(soak: &Soak, command: &str) {
+    wait::until(command, || {
+        let output = soak.admin.run(command);
+        if output.status.success() { Ok(()) } else { Err(text(&output)) }
+    });
+}
+
+/// Changes the file of a Job in the manifests directory every other hour, which replaces the Job.
+fn manifest(soak: &Soak, hour: usize) {
+    if hour % 2 == 1 {
+        return;
     }
+    let mut job = manifests::job("migration", BUSYBOX, &format!("echo {hour}"));
+    job["metadata"]["annotations"] = json!({"hour": hour.to_string()});
+    std::fs::write(soak.manifests.path().join("migration.json"), job.to_string()).expect("a file");
+    await_state(soak, &path("default", &job), |found| {
+        found["metadata"]["annotations"]["hour"] == job["metadata"]["annotations"]["hour"]
+            && found["status"]["succeeded"] == 1
+    });
 }
 
 /// Events expire after a real hour, which is the length of the whole test.

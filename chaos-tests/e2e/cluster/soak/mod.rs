@@ -1,7 +1,7 @@
 //! The soak test: a month's churn of a busy cluster in an hour, after whose warm-up nothing may grow.
 //!
 //! - `churn.rs`: the activities of each hour; `manifests.rs`: their objects
-//! - `samples.rs`: what is measured at the end of each day
+//! - `samples.rs`: what is measured at the end of each day; `heap.rs`: the live heap by where it was allocated
 //! - `trends.rs`: the decision whether a measurement grows
 //! - `year.rs`: a cluster whose clock moves through a year
 //!
@@ -9,6 +9,7 @@
 //! all others are judged.
 
 mod churn;
+mod heap;
 mod manifests;
 mod samples;
 mod trends;
@@ -22,10 +23,12 @@ use faults::{LocalCluster, StopRequest};
 use libtest_mimic::Trial;
 use test_support::wait;
 
+use self::heap::Functions;
 use self::samples::{Measure, Sample};
+use crate::cluster::admin::succeeded;
 use crate::cluster::images::{self, Registry};
 use crate::cluster::support::local::{Cluster, REGISTRY_PORT, cluster_program};
-use crate::cluster::support::oci;
+use crate::cluster::support::{oci, tools};
 use crate::cluster::undo::lab::User;
 use crate::cluster::volume_data::backups::Target;
 use crate::steps;
@@ -35,6 +38,8 @@ const HOUR: Duration = Duration::from_secs(5);
 const FEWEST_DAYS: usize = 6;
 const DAYS_BETWEEN_KILLS: usize = 2;
 const KILLED_NODE: &str = "node-2";
+/// The servers reach this node only through its tunnels, as if it were behind NAT.
+const TUNNELED_NODE: &str = "node-1";
 /// Retention is shortened like the month itself, so that it has begun before the warm-up ends.
 const RETENTION: [&str; 7] = [
     "--server-arg=--history-retention=2m",
@@ -81,8 +86,12 @@ fn planted_leaks_are_found() {
     };
     let samples: Vec<Sample> = (0..8).map(run_day).collect();
     let leaks = trends::report(&samples[2..]);
-    use Measure::{Cgroups, Descriptors, Files, Memory, Mounts, Objects, Processes, Rules, Series};
-    for measure in [Memory, Descriptors, Files, Mounts, Cgroups, Processes, Rules, Objects, Series] {
+    use Measure::{
+        Cgroups, Descriptors, Files, Heap, Memory, Mounts, Objects, Processes, Rules, Series, Site,
+    };
+    for measure in
+        [Memory, Heap, Site, Descriptors, Files, Mounts, Cgroups, Processes, Rules, Objects, Series]
+    {
         assert!(leaks.iter().any(|(found, _)| *found == measure), "{measure:?} is not among {leaks:?}");
     }
 }
@@ -94,7 +103,10 @@ struct Soak {
     /// The only server that is killed after the first day. It does not lead the controllers, which would start anew.
     killed_server: String,
     backups: Target,
+    functions: Functions,
     _registry: Registry,
+    /// The manifests directory of all servers.
+    manifests: tempfile::TempDir,
     _outside: tempfile::TempDir,
 }
 
@@ -103,15 +115,33 @@ impl Soak {
         let outside = tempfile::tempdir().expect("a directory");
         let registry = Registry::start(outside.path(), REGISTRY_PORT, "");
         let backups = Target::create(outside.path());
-        let options = backups.options();
-        let cluster = Cluster::up_with(&[&options.each_ref().map(String::as_str)[..], &RETENTION].concat());
+        let manifests = tempfile::tempdir().expect("a directory");
+        let cluster = Cluster::absent();
+        let mut up = cluster.up_command(&RETENTION);
+        up.args(backups.options())
+            .arg(format!("--server-arg=--manifests-dir={}", manifests.path().display()));
+        succeeded(&up.env(heap::VARIABLE, "1").output().expect("the program runs"));
         images::import(&cluster, &oci::busybox());
-        let program = Program { path: cluster_program(), environment: Vec::new() };
+        let program =
+            Program { path: cluster_program(), environment: vec![(heap::VARIABLE.into(), "1".into())] };
         let daemons = LocalCluster::open(&cluster.host_dir(""), program).expect("a running cluster");
         let admin = User::new(&cluster, "kubernetes-admin", &["system:masters"]);
         let killed_server = cluster.leader();
-        let soak =
-            Soak { admin, daemons, cluster, killed_server, backups, _registry: registry, _outside: outside };
+        let functions = Functions::of(&cluster_program());
+        let rule =
+            "table inet site { chain input { type filter hook input priority 0; tcp dport 10250 drop; }; }";
+        daemons.run(TUNNELED_NODE, tools::nft().to_str().expect("a path"), &[rule]).expect("a firewall");
+        let soak = Soak {
+            admin,
+            daemons,
+            cluster,
+            killed_server,
+            backups,
+            functions,
+            _registry: registry,
+            manifests,
+            _outside: outside,
+        };
         churn::deploy_permanent_objects(&soak);
         soak
     }

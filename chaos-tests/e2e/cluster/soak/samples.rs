@@ -31,6 +31,9 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Measure {
     Memory,
+    Heap,
+    /// A part of the heap. Its subject names the process and the functions that have allocated it.
+    Site,
     Threads,
     Descriptors,
     Cpu,
@@ -51,6 +54,8 @@ impl Measure {
     pub fn title(self) -> &'static str {
         match self {
             Self::Memory => "memory without pages of files, MB",
+            Self::Heap => "live heap, MB",
+            Self::Site => "live heap of a site, MB",
             Self::Threads => "threads",
             Self::Descriptors => "descriptors",
             Self::Cpu => "CPU time in a day, s",
@@ -98,6 +103,7 @@ pub fn take(soak: &Soak, morning: &Sample) -> Sample {
     };
     for host in soak.survivors() {
         measure_process(soak.cluster.pid(&host) as u32, &host, &mut add);
+        measure_heap(soak, soak.cluster.pid(&host) as u32, &host, &mut add);
         add(Measure::Series, &host, count_series(&metrics(soak, &host)));
     }
     for (subject, dir) in directories(soak) {
@@ -141,6 +147,13 @@ fn measure_process(pid: u32, subject: &str, add: &mut impl FnMut(Measure, &str, 
     );
 }
 
+fn measure_heap(soak: &Soak, pid: u32, subject: &str, add: &mut impl FnMut(Measure, &str, f64)) {
+    for (site, megabytes) in soak.functions.sites(pid) {
+        add(Measure::Heap, subject, megabytes);
+        add(Measure::Site, &format!("{subject}: {site}"), megabytes);
+    }
+}
+
 /// Pods move between the nodes, so these measurements are sums.
 fn measure_node(soak: &Soak, node: &str, add: &mut impl FnMut(Measure, &str, f64)) {
     const NODES: &str = "all nodes";
@@ -169,7 +182,10 @@ fn measure_node(soak: &Soak, node: &str, add: &mut impl FnMut(Measure, &str, f64
         let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         match command.split('\0').nth(1) {
             Some("gateway") => measure_process(pid, &format!("the proxy on {node}"), add),
-            Some("dns") => measure_process(pid, &format!("DNS on {node}"), add),
+            Some("dns") => {
+                measure_process(pid, &format!("DNS on {node}"), add);
+                measure_heap(soak, pid, &format!("DNS on {node}"), add);
+            }
             _ => {}
         }
     }

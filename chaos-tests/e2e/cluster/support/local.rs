@@ -86,6 +86,11 @@ impl Cluster {
     }
 
     fn run_up_with(&self, options: &[&str]) -> Output {
+        self.up_command(options).output().expect("the program runs")
+    }
+
+    /// Returns the command `trireme local up` with these options. The daemons inherit its environment.
+    pub fn up_command(&self, options: &[&str]) -> Command {
         let port = format!("--port={}", self.port);
         let [open, private] = [REGISTRY_PORT, PRIVATE_REGISTRY_PORT]
             .map(|port| format!("--insecure-registry=127.0.0.1:{port}"));
@@ -108,7 +113,7 @@ impl Cluster {
             // SAFETY: makes only system calls.
             unsafe { command.pre_exec(harden) };
         }
-        command.output().expect("the program runs")
+        command
     }
 
     /// Runs `trireme` with this cluster's data directory. `up` and `down` are those of `trireme local`.

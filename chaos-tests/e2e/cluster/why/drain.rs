@@ -49,8 +49,43 @@ pub fn agrees_with_a_drain(cluster: &Cluster) {
         wait::check(observed(&before, &pods(cluster)), |now| *now == expected)
     });
     drop((drain, uncordon));
+    quota_blocks_a_drain(cluster);
     cluster.k("-n depot annotate pod guarded trireme.io/delete-protection-");
     cluster.k("delete namespace/depot priorityclass/urgent --timeout=120s");
+}
+
+/// A full quota has room for a replacement; one that was lowered has none, so the budget does not recover.
+fn quota_blocks_a_drain(cluster: &Cluster) {
+    cluster.k("create namespace limited");
+    let mut pair = workload("Deployment", "pair", json!({}), json!({}));
+    pair["spec"]["replicas"] = 2.into();
+    let budget = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "pair"}}});
+    let quota = object("v1", "ResourceQuota", "pods", json!({"hard": {"pods": "2"}}));
+    create_all(
+        cluster,
+        "limited",
+        &[pair, object("policy/v1", "PodDisruptionBudget", "pair", budget), quota],
+    );
+    let expect = |fates: [&str; 2]| {
+        wait::until("the expected prediction", || {
+            wait::check(why(&cluster.kubeconfig(), "--if-drained node/node-1")?, |answer| {
+                let lines: Vec<_> = answer.lines().filter(|line| line.contains("limited/pair")).collect();
+                lines.len() == 2 && lines.iter().zip(fates).all(|(line, fate)| line.contains(fate))
+            })
+        })
+    };
+    cluster.k_until("-n limited get pdb -o jsonpath={.items[*].status.currentHealthy}", |shown| shown == "2");
+    expect(["goes to node-2"; 2]);
+    cluster.k(r#"-n limited patch quota pods -p '{"spec":{"hard":{"pods":"1"}}}'"#);
+    expect(["admission refuses the new pod: exceeded quota", "blocks: pdb/pair"]);
+    let uncordon = Uncordon(cluster, "node-1");
+    let drain = cluster.k_follow("drain node-1 --pod-selector=app=pair");
+    drain.wait_for(|line| line.contains("disruption budget"));
+    cluster.k_until("-n limited get events --field-selector=reason=FailedCreate", |shown| {
+        shown.contains("exceeded quota")
+    });
+    drop((drain, uncordon));
+    cluster.k("delete namespace limited --wait=false");
 }
 
 /// Returns `APPLICATION FATE` for each pod of this step, sorted.

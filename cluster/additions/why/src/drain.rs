@@ -1,6 +1,6 @@
 //! `trireme why --if-drained`: words the scheduler's prediction for each pod of a node.
 //!
-//! A dry run of each eviction asks delete protection, webhooks and admission policies. The API server's code then decides the sequence of
+//! Dry runs of evictions and replacements ask delete protection, quotas, webhooks and policies. The API server's code then decides the sequence of
 //! evictions: budgets recover as replacements become ready, and a pod that waits for its replacement still counts on its node. The
 //! scheduler's code places the replacements one after the other, by priority, and preempts. Pods of DaemonSets and static pods stay.
 
@@ -9,12 +9,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use client::ObjectKey;
-use drains::prediction::{DRAIN_KINDS, Fate, Prediction, predict_drain};
+use drains::prediction::{DRAIN_KINDS, Evicted, Fate, Prediction, predict_drain};
 use k8s_openapi::jiff::Timestamp;
 use scheduler::Config;
 
 use crate::cause::{check_name, parse_kind, printable};
-use crate::dry_evictions;
+use crate::dry_runs;
 use crate::reader::{Reader, join, require};
 
 /// Number of equally good nodes that are named.
@@ -69,8 +69,8 @@ pub(crate) fn predict(reader: &Reader, name: &str, config: Config, replaces_firs
     ensure!(exists, "node/{name} does not exist");
     let caveat = config.has_extenders().then(|| "The extenders of the scheduler were not asked.".to_owned());
     let mut unchecked = BTreeMap::new();
-    let admit = |pods: &[ObjectKey]| {
-        let answers = dry_evictions::run(reader, pods);
+    let admit = |pods: &[Evicted]| {
+        let answers = dry_runs::run(reader, pods);
         unchecked = answers.unchecked;
         answers.refused
     };
@@ -160,7 +160,7 @@ fn not_checked(reason: &str, pods: &[ObjectKey]) -> String {
         [pod] => pod.to_string(),
         _ => format!("{} pods in {}", pods.len(), namespaces.join(", ")),
     };
-    format!("Delete protection, webhooks and policies were not checked for {pods}: {}", printable(reason))
+    format!("Admission was not checked for {pods}: {}", printable(reason))
 }
 
 fn fate(fate: &Fate) -> String {

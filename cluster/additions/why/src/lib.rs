@@ -11,7 +11,7 @@
 //! - `metrics.rs` exports the verdict on the parts to Prometheus
 //! - `connection/` finds the rules that allow or deny a connection
 //! - `drain.rs` words the scheduler's prediction for the drain of a node; `drain_view.rs` serves it to the console
-//! - `dry_evictions.rs` asks admission about the evictions of a drain, with dry runs
+//! - `dry_runs.rs` asks admission about the evictions and replacements of a drain
 //! - `reader.rs` reads the objects for connections and drains, and names missing permissions
 //! - `transfers.rs` words the move or restore of a volume, also for `trireme volume`
 //! - `unfenced.rs` says why a pod that asks for fencing lacks it
@@ -22,7 +22,7 @@ pub mod command;
 pub mod connection;
 pub mod drain;
 pub mod drain_view;
-mod dry_evictions;
+mod dry_runs;
 mod kinds;
 pub mod metrics;
 mod model;

@@ -74,7 +74,7 @@ pub struct Prediction {
 pub enum Fate {
     /// Its replacement goes to the first of these nodes, or to another one, which has the same score.
     Moves(Vec<String>),
-    /// Its replacement does not fit.
+    /// Its replacement does not fit, or is not admitted.
     Pending,
     /// Its eviction is refused, or a finalizer holds up its deletion.
     Blocks,
@@ -86,6 +86,23 @@ pub enum Fate {
     Unknown,
 }
 
+/// A pod that a drain evicts.
+pub struct Evicted<'a> {
+    pub key: &'a ObjectKey,
+    pub pod: &'a api::json::Value,
+    /// The built-in controller that replaces the pod, or null.
+    pub owner: &'a Value,
+}
+
+/// The message with which admission refuses a step of a pod's drain.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Refusal {
+    Eviction(String),
+    Replacement(String),
+    /// A quota has room for the replacement only when the pod is gone.
+    EarlyReplacement(String),
+}
+
 /// Returns the effects of draining `node`. Each of the objects has its `kind`. `replaces_first`: the servers' setting
 /// `--replace-before-eviction`. `admit` gets the pods that a drain evicts, and returns the refusals of admission.
 pub fn predict_drain(
@@ -94,7 +111,7 @@ pub fn predict_drain(
     node: &str,
     replaces_first: bool,
     now: Timestamp,
-    admit: impl FnOnce(&[ObjectKey]) -> BTreeMap<ObjectKey, String>,
+    admit: impl FnOnce(&[Evicted]) -> BTreeMap<ObjectKey, Refusal>,
 ) -> Result<BTreeMap<ObjectKey, Prediction>, serde_json::Error> {
     let mut drain = Drain {
         simulator: Simulator::new(config),
@@ -104,6 +121,7 @@ pub fn predict_drain(
         objects: DrainObjects::default(),
         remaining: Vec::new(),
         owners: Owners::default(),
+        refusals: BTreeMap::new(),
         replaced_first: HashSet::new(),
         waiting: Vec::new(),
         results: BTreeMap::new(),
@@ -114,8 +132,8 @@ pub fn predict_drain(
     }
     pods.sort_by_cached_key(|pod| order(pod));
     pods.retain(|pod| drain.needs_eviction(pod));
-    let mut refusals = admit(&pods.iter().map(|pod| pod.key.clone()).collect::<Vec<_>>());
-    pods.iter().for_each(|pod| drain.enqueue(pod, refusals.remove(&pod.key)));
+    drain.refusals = admit(&Vec::from_iter(pods.iter().map(|pod| drain.evicted(pod))));
+    pods.iter().for_each(|pod| drain.enqueue(pod));
     // Time passes only while nothing else happens, up to the limits of the wait for a replacement.
     for pause in [Duration::ZERO, CREATION_LIMIT, api::formats::duration::seconds(LONGEST_WAIT_S.into())] {
         drain.now += pause;
@@ -138,6 +156,7 @@ struct Drain {
     /// Pods whose eviction is admitted, and has not succeeded yet.
     remaining: Vec<Arc<PodInfo>>,
     owners: Owners,
+    refusals: BTreeMap<ObjectKey, Refusal>,
     /// Uids of the pods whose replacement was created before their eviction.
     replaced_first: HashSet<String>,
     /// Replacements without a node.
@@ -196,8 +215,17 @@ impl Drain {
         false
     }
 
-    /// Queues a pod for its eviction, unless its fate is already certain. `refusal`: the answer of admission.
-    fn enqueue(&mut self, pod: &Arc<PodInfo>, refusal: Option<String>) {
+    fn evicted<'a>(&'a self, pod: &'a PodInfo) -> Evicted<'a> {
+        let owner = if has_ended(pod) || pod.is_terminating { &Value::Null } else { self.owners.of_pod(pod) };
+        Evicted { key: &pod.key, pod: self.objects.pod(pod), owner }
+    }
+
+    /// Queues a pod for its eviction, unless its fate is already certain.
+    fn enqueue(&mut self, pod: &Arc<PodInfo>) {
+        let refusal = match self.refusals.get(&pod.key) {
+            Some(Refusal::Eviction(message)) => Some(message.clone()),
+            _ => None,
+        };
         let mut finalizers = obstacles::finalizers(pod, self.now);
         let (fate, reason) = match refusal.or_else(|| finalizers.take_if(|_| pod.is_terminating)) {
             None if has_ended(pod) => (Fate::Ends, Some("it has completed".to_owned())),
@@ -340,6 +368,16 @@ impl Drain {
             && let Some(earlier) = self.waiting.iter().find(is_earlier)
         {
             return (Fate::Pending, Some(format!("its StatefulSet waits for {}", earlier.key.name)));
+        }
+        let refusal = match self.refusals.get(&pod.key) {
+            Some(Refusal::Replacement(message)) => Some(message),
+            Some(Refusal::EarlyReplacement(message)) => {
+                self.remaining.iter().any(|old| old.key == pod.key).then_some(message)
+            }
+            _ => None,
+        };
+        if let Some(message) = refusal {
+            return (Fate::Pending, Some(format!("admission refuses the new pod: {message}")));
         }
         if let Some(node) = spec["template"]["spec"]["nodeName"].as_str().filter(|name| !name.is_empty()) {
             self.simulator.cluster.put_pod(node, pod.clone());

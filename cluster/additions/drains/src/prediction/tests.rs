@@ -52,15 +52,22 @@ fn budget(name: &str, healthy: i32, desired: i32) -> Value {
     changed(object("PodDisruptionBudget", name, json!({"selector": {}})), |own| own["status"] = status)
 }
 
-/// Compares a line for each pod with the beginnings in `expected`. `n2` has 2 CPUs. Admission refuses the pod `protected`.
+/// Compares a line for each pod with the beginnings in `expected`. `n2` has 2 CPUs. Admission refuses
+/// the eviction of `protected`, the replacement of `banned`, and that of `limited` while it exists.
 #[track_caller]
 fn check(objects: impl IntoIterator<Item = Value>, expected: &[&str]) {
     let base = [node("n1", "8"), node("n2", "2"), object("ReplicaSet", "rs", json!({"selector": {}}))];
-    let admit = |pods: &[ObjectKey]| -> BTreeMap<ObjectKey, String> {
-        pods.iter()
-            .filter(|key| &*key.name == "protected")
-            .map(|key| (key.clone(), "refused".to_owned()))
-            .collect()
+    let admit = |pods: &[Evicted]| {
+        let refuse = |pod: &Evicted| {
+            let refusal = match &*pod.key.name {
+                "protected" => Refusal::Eviction,
+                "banned" => Refusal::Replacement,
+                "limited" => Refusal::EarlyReplacement,
+                _ => return None,
+            };
+            Some((pod.key.clone(), refusal("refused".to_owned())))
+        };
+        pods.iter().filter_map(refuse).collect()
     };
     let now = NOW.parse().unwrap();
     let predictions =
@@ -178,6 +185,20 @@ fn a_replacement_before_the_eviction_satisfies_the_budget() {
     objects.extend(["a", "b", "c"].map(|name| pod(name, "n1", json!({"cpu": "1"}))));
     objects.push(budget("one", 3, 3));
     check(objects, &["a Moves", "b Moves", "c Blocks"]);
+}
+
+#[test]
+fn a_refused_replacement_does_not_restore_a_budget() {
+    let pods = |name: &str| {
+        vec![pod(name, "n1", json!({})), pod("second-pod", "n1", json!({})), budget("one", 2, 1)]
+    };
+    check(pods("banned"), &["banned Pending admission refuses the new pod: refused", "second-pod Blocks"]);
+    check(pods("limited"), &["limited Moves", "second-pod Moves"]);
+    for (desired, expected) in [(1, "limited Blocks pdb/one"), (0, "limited Moves([n2]) its eviction waits")]
+    {
+        let others = vec![budget("one", 1, desired), pod("limited", "n1", json!({}))];
+        check([deployment("true", "RollingUpdate", 1), others].concat(), &[expected]);
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ mod failover;
 mod labels;
 mod local_volume;
 pub(crate) mod namespace;
-mod next_pod;
+pub(crate) mod next_pod;
 pub(crate) mod node;
 mod pod;
 mod policy;

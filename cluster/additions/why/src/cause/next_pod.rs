@@ -65,7 +65,7 @@ pub fn named_objects(snapshot: &Snapshot, owner: &Object, spec: &Value) -> Check
 /// Returns the answer for a controller whose pods admission refuses with `message`.
 pub fn refused(snapshot: &Snapshot, owner: &Object, message: &str) -> Answer {
     // Without the name of the pod, the refusals of many workloads are one cause.
-    let message = message.split_once(" is forbidden: ").map_or(message, |(_, reason)| reason);
+    let message = without_pod_name(message);
     let namespace = owner.namespace();
     let has = |part: &str| message.contains(part);
     let help = if has("quota") {
@@ -94,6 +94,10 @@ pub fn refused(snapshot: &Snapshot, owner: &Object, message: &str) -> Answer {
     ranges
         .into_iter()
         .fold(answer, |answer, range| answer.with_note(&format!("The defaults and limits of {range} apply")))
+}
+
+pub fn without_pod_name(refusal: &str) -> &str {
+    refusal.split_once(" is forbidden: ").map_or(refusal, |(_, reason)| reason)
 }
 
 /// Returns the claims of a template, and those that a StatefulSet has made for its pods.
@@ -154,7 +158,8 @@ fn has_gates(snapshot: &Snapshot, namespace: &str) -> Read<bool> {
     gates.into_iter().try_fold(false, |found, gate| Ok(found | gate?))
 }
 
-fn new_pod(owner: &Object, template: &Value) -> Value {
+/// Returns the pod that a controller would create.
+pub fn new_pod(owner: &Value, template: &Value) -> Value {
     let mut spec = template["spec"].clone();
     let names =
         Vec::from_iter(items(&owner["spec"]["volumeClaimTemplates"]).map(|claim| &claim["metadata"]["name"]));
@@ -162,14 +167,14 @@ fn new_pod(owner: &Object, template: &Value) -> Value {
     let made = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     spec["volumes"] = Value::Array(others.chain(made).collect());
     let metadata = json!({
-        "name": format!("{}-next", owner.name().chars().take(58).collect::<String>().trim_end_matches(['.', '-'])),
+        "name": format!("{}-next", text(&owner["metadata"]["name"]).chars().take(58).collect::<String>().trim_end_matches(['.', '-'])),
         "labels": template["metadata"]["labels"], "annotations": template["metadata"]["annotations"],
     });
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
 
 /// Returns whether a pod that a quota has refused with `message` fits when `pod` is gone; `None` for another message.
-fn fits_in_place_of(pod: &Object, message: &str) -> Option<bool> {
+pub fn fits_in_place_of(pod: &Value, message: &str) -> Option<bool> {
     let amounts = |label: &str| {
         let list = message.split_once(label)?.1.split(", ").next()?;
         let parse = |entry| {

@@ -198,7 +198,7 @@ impl Fetcher<'_> {
 }
 
 /// Returns whether the failure of a dry run is the decision of admission, which the pod of a controller would get, too.
-fn is_refusal(code: u16, message: &str) -> bool {
+pub fn is_refusal(code: u16, message: &str) -> bool {
     let is_about_request = ["cannot create resource", "does not support dry run"];
     let is_final = matches!(code, 400 | 403 | 422) || message.contains("webhook");
     is_final && !is_about_request.iter().any(|part| message.contains(part))

@@ -13,7 +13,7 @@ use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::x509::X509Version;
 
-use super::{names, parse, refusal, signature};
+use super::{names, parse, policies, refusal, signature};
 
 /// Maximum number of issuers that one verification tries, as in Go.
 const MAX_CANDIDATES: usize = 100;
@@ -95,7 +95,8 @@ impl<'t> Search<'t> {
             let verified = (if is_root { Ok(()) } else { self.extend(&[path, &[issuer]].concat()) })
                 .and_then(|()| check_signature(last, issuer))
                 .and_then(|()| check_alone(issuer, self.usage, self.now, dates))
-                .and_then(|()| check_issuer(issuer, is_root, path));
+                .and_then(|()| check_issuer(issuer, is_root, path))
+                .and_then(|()| if is_root { policies::check(path) } else { Ok(()) });
             match verified {
                 Ok(()) => return Ok(()),
                 Err(found) if error == CertificateError::UnknownIssuer => error = found,
@@ -172,9 +173,6 @@ fn check_dates(
 fn check_extension(extension: &X509Extension<'_>) -> Result<(), CertificateError> {
     use ParsedExtension as Parsed;
     match extension.parsed_extension() {
-        Parsed::PolicyConstraints(constraints) if constraints.require_explicit_policy.is_some() => {
-            Err(refusal("CAs that require an explicit certificate policy are not supported"))
-        }
         Parsed::NameConstraints(constraints) if !names::are_complete(constraints, extension.value) => {
             Err(refusal("invalid NameConstraints extension"))
         }

@@ -1,14 +1,16 @@
 //! Verification of certificates by the rules of Go's `crypto/x509`, which Kubernetes and its ecosystem follow. rustls' own
 //! verifier refuses certificates that `openssl` makes by default, and does not check the validity or constraints of a trusted CA.
 //!
-//! - `roots`: trusted CAs; `chain`: finds a valid path to one; `names`: host names and name constraints; `signature`: algorithms
+//! - `roots`: trusted CAs; `chain`: finds a valid path to one; `names`: host names and name constraints
+//! - `policies`: certificate policies; `signature`: algorithms
 //!
-//! Stricter than Go: a CA that requires an explicit certificate policy is refused. So are an
-//! empty key usage of a CA, an empty extended key usage, and more than 250,000 pairs of a name and a name constraint.
+//! Stricter than Go: an empty key usage of a CA, an empty extended key usage, and more than 250,000 pairs of a name and a
+//! name constraint are refused.
 //! More lenient than Go: the serial number, the authority information access and the leaf's own key are not examined.
 
 mod chain;
 mod names;
+mod policies;
 mod roots;
 mod signature;
 #[cfg(test)]

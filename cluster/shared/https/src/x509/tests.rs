@@ -155,6 +155,43 @@ fn name_constraints_are_parsed_completely_or_refused() {
     }
 }
 
+#[test]
+fn a_required_policy_must_pass_through_the_chain() {
+    const REQUIRED: &str = "policyConstraints=critical,requireExplicitPolicy:0";
+    let (one, two, any) =
+        ("certificatePolicies=1.2.1", "certificatePolicies=1.2.2", "certificatePolicies=2.5.29.32.0");
+    let mapping = "policyMappings=1.2.1:1.2.2";
+    let no_mapping = "policyConstraints=requireExplicitPolicy:0,inhibitPolicyMapping:0";
+    let rows: [(&[&[&str]], &str, bool); 14] = [
+        (&[&[one]], two, true),
+        (&[&[REQUIRED, one]], one, true),
+        (&[&[REQUIRED, one]], two, false),
+        (&[&[REQUIRED, one]], "", false),
+        (&[&[REQUIRED, any]], two, true),
+        (&[&[REQUIRED, one]], any, true),
+        (&[&[REQUIRED, one, "inhibitAnyPolicy=0"]], any, false),
+        (&[&[REQUIRED, one, mapping]], two, true),
+        (&[&[REQUIRED, one, mapping]], one, false),
+        (&[&[no_mapping, one], &[one, mapping]], two, false),
+        (&[&[], &[REQUIRED, one]], one, false),
+        (&[&["policyConstraints=requireExplicitPolicy:2"]], "", true),
+        (&[&["policyConstraints=requireExplicitPolicy:2"], &[]], "", false),
+        (&[&[one, "policyMappings=1.2.1:2.5.29.32.0"]], one, false),
+    ];
+    for (middles, of_leaf, is_valid) in rows {
+        let texts =
+            Vec::from_iter(middles.iter().map(|own| format!("basicConstraints=CA:TRUE\n{}", own.join("\n"))));
+        let of_leaf = format!("{}\n{of_leaf}", LEAF.extensions);
+        let middles = texts.iter().zip(["/CN=upper", "/CN=lower"]);
+        let middles = middles.map(|(extensions, subject)| Request { subject, extensions, ..CA });
+        let chain = Vec::from_iter([CA].into_iter().chain(middles).chain([leaf(&of_leaf)]));
+        let expected = if is_valid { "valid" } else { "certificate chain has invalid policies" };
+        assert_eq!(verdict(&issue(&chain), NAME), expected, "{texts:?} {of_leaf}");
+    }
+    // The constraints of a trusted CA do not count.
+    assert_verdicts(&[(&[ca(&format!("basicConstraints=CA:TRUE\n{REQUIRED}")), LEAF], "valid")]);
+}
+
 /// Go has no such limit.
 #[test]
 fn the_work_for_name_constraints_is_limited() {

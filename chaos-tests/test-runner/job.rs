@@ -17,7 +17,7 @@ const ALONE: [&str; 6] = [
     "e2e sites",
     "benches smoke",
     "chaos-tests live",
-    "chaos-tests/cluster-chaos seed",
+    "chaos-tests/cluster-chaos schedule",
 ];
 /// Names of jobs that only compute, on all cores.
 const BACKGROUND: [&str; 4] = [

@@ -1,4 +1,4 @@
-//! One short seed on a real cluster. Needs root.
+//! The faults of `schedule.yaml` on a real cluster. Needs root.
 
 use clap::Parser;
 use cluster_chaos::Options;
@@ -9,8 +9,7 @@ fn a_short_schedule_breaks_no_invariant() {
     let reports = format!("--report-dir={}/chaos", env!("CARGO_TARGET_TMPDIR"));
     let options = Options::parse_from([
         "cluster",
-        "--seed=4",
-        "--for=40s",
+        concat!("--schedule=", env!("CARGO_MANIFEST_DIR"), "/schedule.yaml"),
         "--shrink=0",
         "--no-volume-backups",
         &reports,

@@ -59,7 +59,7 @@ settings! {
         see "workloads/volume-backups.md#consistency-and-hooks";
     /// Names the source of a copy that `restore-data` asks for.
     COPY_OF = "trireme.io/copy-of" on "PersistentVolume" is (Text("the name of a directory on the same node"))
-        see "workloads/volumes.md#data-of-deleted-volumes";
+        see "operate/get-data-back.md#kept-data-without-a-command";
     /// Sets the time zone of CronJobs without `timeZone`. Without it, that is UTC.
     CRON_TIME_ZONE = "trireme.io/cron-time-zone" on "the Namespace `kube-system`" is (Text("`Local`, or the name of a zone"))
         see "start/install.md#time-zone-of-cronjobs";
@@ -83,7 +83,7 @@ settings! {
         see "workloads/rollouts.md#drains-without-a-gap";
     /// Asks the node for kept data. The value then becomes `restored`, or the reason why there is none.
     RESTORE_DATA = "trireme.io/restore-data" on "PersistentVolume" is (OneOf(&["requested", "copy-requested", "restored"]))
-        see "workloads/volumes.md#data-of-deleted-volumes";
+        see "operate/get-data-back.md#kept-data-without-a-command";
     /// Restores the readable part of a damaged backup.
     RESTORE_PARTIAL = "trireme.io/restore-partial" on "a new claim" is (Switch)
         see "workloads/volume-backups.md#restore-or-move";

@@ -290,6 +290,9 @@ impl KeptVolumes {
     pub(crate) fn locate(&self, volume: &str) -> io::Result<Location> {
         let directory = match fs::read_dir(local::volume_dir(&self.layout, volume)?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Directory::Absent,
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+                return Ok(Location::Missing("a file has replaced the directory of the volume"));
+            }
             listed => listed?.next().map_or(Directory::Empty, |_| Directory::Filled),
         };
         Ok(kept_entry::locate(&self.entries()?, volume, directory))
@@ -505,6 +508,8 @@ mod tests {
         fs::write(kept.create("a").await.unwrap().join("rows"), "newer").unwrap();
         assert!(kept.restore("a").await.unwrap().unwrap_err().contains("other files"));
         assert_eq!(kept.report("a").await.unwrap().state, "missing");
+        fs::write(kept.layout.local_volumes().join("file"), "").unwrap();
+        assert_eq!(kept.report("file").await.unwrap().state, "missing");
         kept.withdraw("a").await.unwrap();
         assert_eq!(kept.entries().unwrap().len(), 1, "the other files do not hide the kept ones");
         kept.delete("a", true).await.unwrap();

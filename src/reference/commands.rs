@@ -13,17 +13,25 @@ command also has the [options of the log](../start/install.md#log). The options 
 
 ";
 
+/// Most commands have these options with the meaning that they have in `trireme undo`. The page lists them once.
+const SELECTION: [&str; 5] = ["kubeconfig", "context", "server", "name", "data-dir"];
+const COLUMNS: [&str; 3] = ["option", "meaning", "default"];
+
 pub fn page() -> String {
     let mut program = Arguments::command();
     program.build();
     let mut commands = Vec::new();
     collect(&program, "trireme", &mut commands);
     let mut index = header(&["command", "purpose"]);
-    let mut sections = String::new();
+    let options = program.find_subcommand("undo").expect("a command").get_arguments();
+    let options = options.filter(|arg| arg.get_long().is_some_and(|long| SELECTION.contains(&long)));
+    let selection: Vec<String> = options.map(argument_row).collect();
+    let mut sections =
+        format!("\n## Options that select a cluster\n\n{}{}", header(&COLUMNS), selection.concat());
     for (name, command) in commands {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         index += &row(&[&format!("[`{name}`](#{})", name.replace(' ', "-")), &about]);
-        sections += &section(&name, &about, command);
+        sections += &section(&name, &about, command, &selection);
     }
     INTRODUCTION.to_owned() + &index + &sections
 }
@@ -40,7 +48,7 @@ fn collect<'c>(command: &'c Command, name: &str, found: &mut Vec<(String, &'c Co
     }
 }
 
-fn section(name: &str, about: &str, command: &Command) -> String {
+fn section(name: &str, about: &str, command: &Command, selection: &[String]) -> String {
     let arguments = command.get_positionals().map(|arg| {
         let value = if arg.is_last_set() { format!("-- {}...", value_name(arg)) } else { value_name(arg) };
         if arg.is_required_set() { value } else { format!("[{value}]") }
@@ -50,9 +58,13 @@ fn section(name: &str, about: &str, command: &Command) -> String {
     let visible = |arg: &&Arg| {
         !arg.is_hide_set() && !arg.is_global_set() && !["help", "version"].contains(&arg.get_id().as_str())
     };
-    let rows: String = command.get_arguments().filter(visible).map(argument_row).collect();
+    let mut rows: Vec<String> = command.get_arguments().filter(visible).map(argument_row).collect();
+    if selection.iter().all(|shared| rows.contains(shared)) {
+        rows.retain(|own| !selection.contains(own));
+        text += "\nIt has the [options that select a cluster](#options-that-select-a-cluster).\n";
+    }
     if !rows.is_empty() {
-        text += &format!("\n{}{rows}", header(&["option", "meaning", "default"]));
+        text += &format!("\n{}{}", header(&COLUMNS), rows.concat());
     }
     text
 }

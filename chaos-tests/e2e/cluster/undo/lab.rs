@@ -10,7 +10,7 @@ use test_support::wait;
 
 use crate::cluster::admin::succeeded;
 use crate::cluster::images;
-use crate::cluster::support::local::{Cluster, program, text};
+use crate::cluster::support::local::{Cluster, cluster_program, text};
 use crate::cluster::support::oci;
 
 /// Number of concurrent requests in a bulk change.
@@ -46,7 +46,7 @@ impl User {
 
     /// Returns the command `trireme LINE`.
     pub fn command(&self, line: &str) -> Command {
-        let mut command = program();
+        let mut command = Command::new(cluster_program());
         command.args(line.split(' ')).env("KUBECONFIG", &self.kubeconfig).stdin(Stdio::null());
         command
     }

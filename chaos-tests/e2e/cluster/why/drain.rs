@@ -76,8 +76,11 @@ fn quota_blocks_a_drain(cluster: &Cluster) {
     };
     cluster.k_until("-n limited get pdb -o jsonpath={.items[*].status.currentHealthy}", |shown| shown == "2");
     expect(["goes to node-2"; 2]);
+    cluster.k("label namespace limited pod-security.kubernetes.io/enforce=restricted");
+    expect(["does not start: cannot create pods: violates PodSecurity", "blocks: pdb/pair"]);
+    cluster.k("label namespace limited pod-security.kubernetes.io/enforce-");
     cluster.k(r#"-n limited patch quota pods -p '{"spec":{"hard":{"pods":"1"}}}'"#);
-    expect(["admission refuses the new pod: exceeded quota", "blocks: pdb/pair"]);
+    expect(["does not fit: exceeded quota", "blocks: pdb/pair"]);
     let uncordon = Uncordon(cluster, "node-1");
     let drain = cluster.k_follow("drain node-1 --pod-selector=app=pair");
     drain.wait_for(|line| line.contains("disruption budget"));

@@ -15,7 +15,7 @@ use scheduler::Config;
 
 use crate::cause::{check_name, parse_kind, printable};
 use crate::dry_runs;
-use crate::reader::{Reader, join, require};
+use crate::reader::{Access, Reader, join, require};
 
 /// Number of equally good nodes that are named.
 const NAMED_NODES: usize = 3;
@@ -64,15 +64,27 @@ pub fn describe(
 
 /// Reads the cluster, and predicts the drain of the node with this name.
 pub(crate) fn predict(reader: &Reader, name: &str, config: Config, replaces_first: bool) -> Result<Forecast> {
-    let objects = require(join(DRAIN_KINDS.map(|resource| reader.list(resource, "")))?)?;
+    let mut objects = require(join(DRAIN_KINDS.map(|resource| reader.list(resource, "")))?)?;
     let exists = objects.iter().any(|own| own["kind"] == "Node" && own["metadata"]["name"] == name);
     ensure!(exists, "node/{name} does not exist");
+    let unread_quotas = match reader.list(["v1", "ResourceQuota", "resourcequotas"], "")? {
+        Access::Granted(quotas) => {
+            objects.extend(quotas);
+            None
+        }
+        Access::Denied(permission) => Some(format!("missing permission: {permission}")),
+    };
     let caveat = config.has_extenders().then(|| "The extenders of the scheduler were not asked.".to_owned());
     let mut unchecked = BTreeMap::new();
     let admit = |pods: &[Evicted]| {
         let answers = dry_runs::run(reader, pods);
         unchecked = answers.unchecked;
-        answers.refused
+        let replaced =
+            Vec::from_iter(pods.iter().filter(|pod| !pod.owner.is_null()).map(|pod| pod.key.clone()));
+        if !replaced.is_empty() {
+            unchecked.extend(unread_quotas.map(|reason| (reason, replaced)));
+        }
+        answers.admissions
     };
     let predictions = predict_drain(config, objects, name, replaces_first, Timestamp::now(), admit)
         .context("cannot read an object")?;
@@ -102,6 +114,7 @@ fn word(
     let counts = [
         (count(|fate| *fate == Fate::Blocks), "would block"),
         (count(|fate| *fate == Fate::Pending), "would not fit"),
+        (count(|fate| *fate == Fate::Fails), "would not start"),
         (count(|fate| matches!(fate, Fate::Moves(_))), "would move"),
         (count(|fate| *fate == Fate::Ends), "would end"),
         (count(|fate| *fate == Fate::Stays), "would stay"),
@@ -136,7 +149,7 @@ fn word_pod(key: &ObjectKey, prediction: &Prediction) -> PodForecast {
     PodForecast {
         pod: key.to_string(),
         text: printable(&format!("{}{remarks}", fate(&prediction.fate))),
-        is_at_risk: matches!(prediction.fate, Fate::Pending | Fate::Blocks | Fate::Unknown)
+        is_at_risk: matches!(prediction.fate, Fate::Pending | Fate::Fails | Fate::Blocks | Fate::Unknown)
             || !prediction.doubts.is_empty()
             || prediction.options.iter().any(|option| LOSSES.contains(option)),
     }
@@ -160,7 +173,7 @@ fn not_checked(reason: &str, pods: &[ObjectKey]) -> String {
         [pod] => pod.to_string(),
         _ => format!("{} pods in {}", pods.len(), namespaces.join(", ")),
     };
-    format!("Admission was not checked for {pods}: {}", printable(reason))
+    format!("Not everything was checked for {pods}: {}", printable(reason))
 }
 
 fn fate(fate: &Fate) -> String {
@@ -170,6 +183,7 @@ fn fate(fate: &Fate) -> String {
         }
         Fate::Moves(nodes) => format!("goes to {}", nodes.join(" or ")),
         Fate::Pending => "does not fit".to_owned(),
+        Fate::Fails => "does not start".to_owned(),
         Fate::Blocks => "blocks".to_owned(),
         Fate::Stays => "stays".to_owned(),
         Fate::Ends => "ends".to_owned(),

@@ -23,7 +23,7 @@ pub enum Access {
 }
 
 pub struct Reader {
-    client: kube::Client,
+    pub client: kube::Client,
     handle: tokio::runtime::Handle,
     /// Absent in a server, which has its own.
     _runtime: Option<tokio::runtime::Runtime>,

@@ -1,15 +1,17 @@
 //! Predicts a drain: cordons a node in a [`Simulator`], evicts its pods as far as [`rules::eviction`] allows, and schedules their
 //! replacements one after the other. Pure.
 //!
-//! A replacement is a copy of its pod with the same name and uid. It is assumed to become ready if the pod is ready.
+//! A replacement is a copy of its pod with the same name and uid, and with the requirements of its controller's next pod. It is assumed to become ready if the pod is ready.
 //!
 //! `objects` has the input of the eviction rules; `obstacles` says why a pod stays; `owners` has the controllers; `replacement`
-//! builds and places a replacement; `remarks` names the data that a pod loses; `moves` takes local volumes along.
+//! builds and places a replacement; `remarks` names the data that a pod loses; `moves` takes local volumes along;
+//! `quotas` counts the pods of each namespace.
 
 mod moves;
 mod objects;
 mod obstacles;
 mod owners;
+mod quotas;
 mod remarks;
 mod replacement;
 #[cfg(test)]
@@ -18,9 +20,10 @@ mod tests;
 use crate::replacement::{CREATION_LIMIT, Decision, decide, requested_at};
 use client::{FromJson, ObjectKey};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use objects::DrainObjects;
 use owners::{Owners, controller};
+use quotas::Quotas;
 use rules::eviction::{Budget, LONGEST_WAIT_S, decide_budget};
 use scheduler::{config::Config, simulator::Simulator, state::pod_info::PodInfo};
 use serde_json::{Value, json};
@@ -74,8 +77,10 @@ pub struct Prediction {
 pub enum Fate {
     /// Its replacement goes to the first of these nodes, or to another one, which has the same score.
     Moves(Vec<String>),
-    /// Its replacement does not fit, or is not admitted.
+    /// Its replacement does not fit on a node, or into a quota.
     Pending,
+    /// Its replacement is refused, or lacks an object that it needs.
+    Fails,
     /// Its eviction is refused, or a finalizer holds up its deletion.
     Blocks,
     /// It is not evicted.
@@ -94,24 +99,26 @@ pub struct Evicted<'a> {
     pub owner: &'a Value,
 }
 
-/// The message with which admission refuses a step of a pod's drain.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Refusal {
-    Eviction(String),
-    Replacement(String),
-    /// A quota has room for the replacement only when the pod is gone.
-    EarlyReplacement(String),
+/// The results of dry runs for a pod that a drain evicts.
+#[derive(Default)]
+pub struct Admission {
+    /// The message with which the eviction is refused.
+    pub refusal: Option<String>,
+    /// The reason why the replacement could not start, other than a lack of room.
+    pub obstacle: Option<String>,
+    /// The replacement as admission would store it.
+    pub next_pod: Option<PodSpec>,
 }
 
 /// Returns the effects of draining `node`. Each of the objects has its `kind`. `replaces_first`: the servers' setting
-/// `--replace-before-eviction`. `admit` gets the pods that a drain evicts, and returns the refusals of admission.
+/// `--replace-before-eviction`. `admit` gets the pods that a drain evicts, and returns the results of their dry runs.
 pub fn predict_drain(
     config: Config,
     objects: Vec<Value>,
     node: &str,
     replaces_first: bool,
     now: Timestamp,
-    admit: impl FnOnce(&[Evicted]) -> BTreeMap<ObjectKey, Refusal>,
+    admit: impl FnOnce(&[Evicted]) -> BTreeMap<ObjectKey, Admission>,
 ) -> Result<BTreeMap<ObjectKey, Prediction>, serde_json::Error> {
     let mut drain = Drain {
         simulator: Simulator::new(config),
@@ -121,7 +128,9 @@ pub fn predict_drain(
         objects: DrainObjects::default(),
         remaining: Vec::new(),
         owners: Owners::default(),
-        refusals: BTreeMap::new(),
+        admissions: BTreeMap::new(),
+        quotas: Quotas::default(),
+        created: HashSet::new(),
         replaced_first: HashSet::new(),
         waiting: Vec::new(),
         results: BTreeMap::new(),
@@ -132,7 +141,7 @@ pub fn predict_drain(
     }
     pods.sort_by_cached_key(|pod| order(pod));
     pods.retain(|pod| drain.needs_eviction(pod));
-    drain.refusals = admit(&Vec::from_iter(pods.iter().map(|pod| drain.evicted(pod))));
+    drain.admissions = admit(&Vec::from_iter(pods.iter().map(|pod| drain.evicted(pod))));
     pods.iter().for_each(|pod| drain.enqueue(pod));
     // Time passes only while nothing else happens, up to the limits of the wait for a replacement.
     for pause in [Duration::ZERO, CREATION_LIMIT, api::formats::duration::seconds(LONGEST_WAIT_S.into())] {
@@ -156,7 +165,10 @@ struct Drain {
     /// Pods whose eviction is admitted, and has not succeeded yet.
     remaining: Vec<Arc<PodInfo>>,
     owners: Owners,
-    refusals: BTreeMap<ObjectKey, Refusal>,
+    admissions: BTreeMap<ObjectKey, Admission>,
+    quotas: Quotas,
+    /// Uids of the replacements that count in their quotas.
+    created: HashSet<String>,
     /// Uids of the pods whose replacement was created before their eviction.
     replaced_first: HashSet<String>,
     /// Replacements without a node.
@@ -176,6 +188,10 @@ impl Drain {
         self.objects.add(object.clone().into());
         match object["kind"].as_str().unwrap_or_default() {
             "Pod" => return Ok(self.add_pod(PodInfo::new(Arc::new(Pod::from_value(&object)?)))),
+            "ResourceQuota" => {
+                self.quotas.add(object.into());
+                return Ok(None);
+            }
             "Node" if object["metadata"]["name"] == self.node => {
                 let mut taints = object["spec"]["taints"].as_array().cloned().unwrap_or_default();
                 taints.push(json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}));
@@ -222,10 +238,7 @@ impl Drain {
 
     /// Queues a pod for its eviction, unless its fate is already certain.
     fn enqueue(&mut self, pod: &Arc<PodInfo>) {
-        let refusal = match self.refusals.get(&pod.key) {
-            Some(Refusal::Eviction(message)) => Some(message.clone()),
-            _ => None,
-        };
+        let refusal = self.admissions.get(&pod.key).and_then(|admission| admission.refusal.clone());
         let mut finalizers = obstacles::finalizers(pod, self.now);
         let (fate, reason) = match refusal.or_else(|| finalizers.take_if(|_| pod.is_terminating)) {
             None if has_ended(pod) => (Fate::Ends, Some("it has completed".to_owned())),
@@ -308,8 +321,11 @@ impl Drain {
             _ => "its eviction waits for the replacement".to_owned(),
         };
         let outcome = self.outcome(pod);
-        let pending = outcome.reason.take().filter(|_| outcome.prediction.fate == Fate::Pending);
-        let remark = pending.map(|reason| format!("its replacement does not fit while it runs: {reason}"));
+        let remark = outcome.reason.take().and_then(|reason| match outcome.prediction.fate {
+            Fate::Pending => Some(format!("its replacement does not fit while it runs: {reason}")),
+            Fate::Fails => Some(format!("its replacement cannot start: {reason}")),
+            _ => None,
+        });
         self.record(pod, Fate::Blocks, Some(reason)).remarks = Vec::from_iter(remark);
     }
 
@@ -323,6 +339,9 @@ impl Drain {
             .extend(foreign.map(|owner| format!("only if {} {} creates it again", owner.kind, owner.name)));
         let object = self.objects.delete(pod);
         self.remaining.retain(|other| other.uid() != pod.uid());
+        if self.remaining.iter().all(|running| running.key != pod.key) {
+            self.quotas.release(&object);
+        }
         replacement::release(&mut self.simulator.cluster, pod);
         if self.replaced_first.contains(pod.uid()) {
             return &mut self.outcome(pod).prediction;
@@ -333,11 +352,16 @@ impl Drain {
             Some(own) if own.kind == "ReplicaSet" && requested_at(&object).is_some() => {
                 Some("its replacement was requested already".to_owned())
             }
+            Some(job) if self.owners.fails_with(pod) => {
+                Some(format!("job/{} fails, because an eviction counts as a failed attempt", job.name))
+            }
             Some(_) => None,
         };
         if reason.is_none() {
             self.objects.add_replacement(pod.uid(), object);
-            self.waiting.push(replacement::create(&mut self.simulator.cluster, pod));
+            let next = self.admissions.get(&pod.key).and_then(|admission| admission.next_pod.clone());
+            let next = if self.owners.has_template_for(pod) { next } else { None };
+            self.waiting.push(replacement::create(&mut self.simulator.cluster, pod, next));
         }
         let prediction = self.record(pod, Fate::Ends, reason);
         prediction.remarks = remarks;
@@ -369,15 +393,15 @@ impl Drain {
         {
             return (Fate::Pending, Some(format!("its StatefulSet waits for {}", earlier.key.name)));
         }
-        let refusal = match self.refusals.get(&pod.key) {
-            Some(Refusal::Replacement(message)) => Some(message),
-            Some(Refusal::EarlyReplacement(message)) => {
-                self.remaining.iter().any(|old| old.key == pod.key).then_some(message)
+        if let Some(obstacle) = self.admissions.get(&pod.key).and_then(|admission| admission.obstacle.clone())
+        {
+            return (Fate::Fails, Some(obstacle));
+        }
+        if !self.created.contains(pod.uid()) {
+            if let Err(exceeded) = self.quotas.charge(pod) {
+                return (Fate::Pending, Some(exceeded.to_string()));
             }
-            _ => None,
-        };
-        if let Some(message) = refusal {
-            return (Fate::Pending, Some(format!("admission refuses the new pod: {message}")));
+            self.created.insert(pod.uid().to_owned());
         }
         if let Some(node) = spec["template"]["spec"]["nodeName"].as_str().filter(|name| !name.is_empty()) {
             self.simulator.cluster.put_pod(node, pod.clone());

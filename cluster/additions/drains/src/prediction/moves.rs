@@ -50,7 +50,7 @@ pub(super) fn take_along(
         let placed = match transfer.phase {
             Phase::Placing => {
                 place(cluster, config, &[], &is_pinned, &transfer, now).map_err(|NoTarget(reason)| {
-                    NoTarget(format!("{} cannot move: {reason}", describe(volume)))
+                    NoTarget(format!("{} cannot move: {reason}", describe(volume, pod)))
                 })?
             }
             _ => vec![PersistentVolume::clone(volume)],
@@ -60,7 +60,8 @@ pub(super) fn take_along(
             let Some(id) = cluster.nodes.registered_id(&node) else { continue };
             set_node(&mut volume, cluster.nodes.object(id));
             volume.annotations_mut().remove(TRANSFER_ANNOTATION);
-            remarks.push(format!("its eviction waits until {} has moved to {node}", describe(&volume)));
+            let claim = describe(&volume, pod);
+            remarks.push(format!("its eviction waits until {claim} has moved to {node}"));
             put(cluster, objects, volume);
             if own.contains(name) {
                 cluster.nominate(&node, pod.clone());
@@ -75,6 +76,13 @@ fn put(cluster: &mut ClusterState, objects: &mut DrainObjects, volume: Persisten
     cluster.storage.set_volume(&volume.name_any(), Some(Arc::new(volume)), &mut cluster.nodes);
 }
 
-fn describe(volume: &PersistentVolume) -> String {
-    format!("pvc/{}", claim_ref(volume).and_then(|claim| claim.name.as_deref()).unwrap_or_default())
+/// Names the claim of a volume, with its namespace unless that is the pod's.
+fn describe(volume: &PersistentVolume, pod: &PodInfo) -> String {
+    let claim = claim_ref(volume).cloned().unwrap_or_default();
+    let place = claim.namespace.filter(|namespace| namespace != pod.namespace());
+    format!(
+        "pvc/{}{}",
+        claim.name.unwrap_or_default(),
+        place.map(|name| format!(" in {name}")).unwrap_or_default()
+    )
 }

@@ -2,7 +2,7 @@
 
 use client::ObjectKey;
 use k8s_openapi::api::{
-    core::v1::{Pod, PodStatus, Volume},
+    core::v1::{Pod, PodSpec, PodStatus, Volume},
     resource::v1::ResourceClaim,
 };
 use kube::ResourceExt;
@@ -60,12 +60,16 @@ pub(super) fn keep_running(cluster: &mut ClusterState, pod: &PodInfo, node: &str
     copy
 }
 
-/// Returns the pod as its controller creates it, with new claims for its ephemeral volumes.
-pub(super) fn create(cluster: &mut ClusterState, old: &PodInfo) -> Arc<PodInfo> {
+/// Returns the pod as its controller creates it, with new claims for its ephemeral volumes. `next` has its requirements, if they are known.
+pub(super) fn create(cluster: &mut ClusterState, old: &PodInfo, next: Option<PodSpec>) -> Arc<PodInfo> {
     let mut pod = Pod::clone(&old.pod);
     let resource_claim_statuses = pod.status.take().and_then(|status| status.resource_claim_statuses);
     pod.status = Some(PodStatus { resource_claim_statuses, ..PodStatus::default() });
     let spec = pod.spec.get_or_insert_default();
+    if let Some(next) = next {
+        // These differ between the pods of one template.
+        *spec = PodSpec { volumes: spec.volumes.take(), hostname: spec.hostname.take(), ..next };
+    }
     spec.node_name = None;
     spec.volumes.get_or_insert_default().retain(|volume| renew_claim(cluster, old, volume));
     PodInfo::new(Arc::new(pod))

@@ -53,21 +53,21 @@ fn budget(name: &str, healthy: i32, desired: i32) -> Value {
 }
 
 /// Compares a line for each pod with the beginnings in `expected`. `n2` has 2 CPUs. Admission refuses
-/// the eviction of `protected`, the replacement of `banned`, and that of `limited` while it exists.
+/// the eviction of `protected` and the replacement of `banned`. It gives the replacement of a `grown` pod 2 CPUs.
 #[track_caller]
 fn check(objects: impl IntoIterator<Item = Value>, expected: &[&str]) {
     let base = [node("n1", "8"), node("n2", "2"), object("ReplicaSet", "rs", json!({"selector": {}}))];
     let admit = |pods: &[Evicted]| {
-        let refuse = |pod: &Evicted| {
-            let refusal = match &*pod.key.name {
-                "protected" => Refusal::Eviction,
-                "banned" => Refusal::Replacement,
-                "limited" => Refusal::EarlyReplacement,
-                _ => return None,
-            };
-            Some((pod.key.clone(), refusal("refused".to_owned())))
+        let admit = |pod: &Evicted| {
+            let refused = |name: &str| (&*pod.key.name == name).then(|| "refused".to_owned());
+            let grown = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "2"}}}]});
+            let next_pod = pod.key.name.starts_with("grown").then(|| serde_json::from_value(grown).unwrap());
+            (
+                pod.key.clone(),
+                Admission { refusal: refused("protected"), obstacle: refused("banned"), next_pod },
+            )
         };
-        pods.iter().filter_map(refuse).collect()
+        pods.iter().map(admit).collect()
     };
     let now = NOW.parse().unwrap();
     let predictions =
@@ -188,16 +188,51 @@ fn a_replacement_before_the_eviction_satisfies_the_budget() {
 }
 
 #[test]
-fn a_refused_replacement_does_not_restore_a_budget() {
-    let pods = |name: &str| {
-        vec![pod(name, "n1", json!({})), pod("second-pod", "n1", json!({})), budget("one", 2, 1)]
+fn a_replacement_is_what_admission_makes_of_it() {
+    let pods = |names: [&str; 2]| names.map(|name| pod(name, "n1", json!({})));
+    check(
+        pods(["banned", "second"]).into_iter().chain([budget("one", 2, 1)]),
+        &["banned Fails refused", "second Blocks"],
+    );
+    check(pods(["grown-a", "grown-b"]), &["grown-a Moves", "grown-b Pending n2: cpu 2 requested"]);
+}
+
+#[test]
+fn evictions_free_a_quota_and_replacements_use_it() {
+    let quota = |resource: &str, used: &str, hard: &str| {
+        let status = json!({"hard": {resource: hard}, "used": {resource: used}});
+        changed(object("ResourceQuota", "q", json!({"hard": {resource: hard}})), |quota| {
+            quota["status"] = status
+        })
     };
-    check(pods("banned"), &["banned Pending admission refuses the new pod: refused", "second-pod Blocks"]);
-    check(pods("limited"), &["limited Moves", "second-pod Moves"]);
-    for (desired, expected) in [(1, "limited Blocks pdb/one"), (0, "limited Moves([n2]) its eviction waits")]
-    {
-        let others = vec![budget("one", 1, desired), pod("limited", "n1", json!({}))];
+    let pods = |names: [&str; 2]| names.map(|name| pod(name, "n1", json!({"cpu": "100m"}))).into_iter();
+    check(pods(["a", "b"]).chain([quota("pods", "2", "2")]), &["a Moves", "b Moves"]);
+    check(pods(["a", "b"]).chain([quota("pods", "2", "1")]), &["a Moves", "b Pending exceeded quota"]);
+    check(pods(["a", "b"]).chain([quota("pods", "2", "1"), budget("one", 2, 1)]), &["a Pending", "b Blocks"]);
+    check(
+        pods(["b", "grown"]).chain([quota("cpu", "200m", "2")]),
+        &["b Moves", "grown Pending exceeded quota"],
+    );
+    for (desired, expected) in [(1, "a Blocks pdb/one"), (0, "a Moves([n2]) its eviction waits")] {
+        let others = vec![budget("one", 1, desired), pod("a", "n1", json!({})), quota("pods", "1", "1")];
         check([deployment("true", "RollingUpdate", 1), others].concat(), &[expected]);
+    }
+}
+
+#[test]
+fn an_eviction_counts_as_a_failure_of_a_job() {
+    let rule = |action: &str| json!({"rules": [{"action": action, "onPodConditions": [{"type": "DisruptionTarget"}]}]});
+    for (spec, expected) in [
+        (json!({"backoffLimit": 2}), ["a Moves", "b Moves"]),
+        (json!({"backoffLimit": 1}), ["a Moves", "b Ends job/job fails"]),
+        (json!({"backoffLimit": 0, "podFailurePolicy": rule("Ignore")}), ["a Moves", "b Moves"]),
+        (json!({"backoffLimit": 6, "podFailurePolicy": rule("FailJob")}), ["a Ends", "b Ends"]),
+    ] {
+        let owner = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "job", "uid": "job", "controller": true}]);
+        let owned = |name| {
+            changed(pod(name, "n1", json!({})), |pod| pod["metadata"]["ownerReferences"] = owner.clone())
+        };
+        check([owned("a"), owned("b"), object("Job", "job", spec)], &expected);
     }
 }
 

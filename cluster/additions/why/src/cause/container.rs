@@ -15,6 +15,10 @@ const LOG_LINE_CHARACTERS: usize = 300;
 const START_SECONDS: i64 = 30;
 /// Time after repeated exits for which a running container is in doubt.
 const RESTART_SECONDS: i64 = 60;
+/// Reasons of the events about a pod's volumes and network.
+const PREPARATION_FAILURES: [&str; 3] = ["FailedMount", "FailedMapVolume", "FailedCreatePodSandBox"];
+/// Time within which a node repeats such an event while its cause lasts.
+const RETRY_SECONDS: i64 = 600;
 
 /// Returns the answer for a ready pod with a container that has ended repeatedly, and a moment ago.
 pub fn restarting(snapshot: &Snapshot, pod: &Object) -> Option<Answer> {
@@ -39,7 +43,7 @@ pub fn examine_all(snapshot: &Snapshot, pod: &Object) -> Option<Answer> {
     let Some((role, status)) = unready.next() else { return creation_failure(snapshot, pod) };
     let container = Container { pod, status, label: format!("{role} {}", text(&status["name"])) };
     let state = &status["state"];
-    if let Some(answer) = container.start_failure() {
+    if let Some(answer) = container.start_failure().or_else(|| container.restart_failure(snapshot)) {
         Some(answer)
     } else if state["terminated"].is_object() {
         Some(container.exit(snapshot, &state["terminated"], false))
@@ -86,6 +90,23 @@ struct Container<'a> {
 }
 
 impl Container<'_> {
+    /// Returns why a container that has ended cannot start again, as after a reboot without one of its disks.
+    fn restart_failure(&self, snapshot: &Snapshot) -> Option<Answer> {
+        let ended = &self.status["state"]["terminated"];
+        if !ended.is_object() || self.pod.has_ended() {
+            return None;
+        }
+        let since = time(&ended["finishedAt"]).or(time(&ended["startedAt"]));
+        let is_since_end = |event: &Value| {
+            let at = time(&event["lastTimestamp"]);
+            PREPARATION_FAILURES.contains(&text(&event["reason"]))
+                && at >= since
+                && snapshot.is_recent(at, RETRY_SECONDS)
+        };
+        let message = snapshot.event(self.pod, is_since_end)?;
+        Some(Answer::broken(self.pod, format!("cannot start again: {message}"), help_for(self.pod, message)))
+    }
+
     fn start_failure(&self) -> Option<Answer> {
         let pod = self.pod;
         let waiting = &self.status["state"]["waiting"];

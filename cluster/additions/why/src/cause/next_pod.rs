@@ -37,12 +37,43 @@ pub fn examine(snapshot: &Snapshot, owner: &Object, template: &Value, pods: &[&O
     if found.as_ref().is_some_and(Answer::is_broken) {
         return found;
     }
+    let predecessor = pods.first().map(|pod| &***pod);
+    // A real cluster is spared the dry run if it has nothing that could refuse or change the pod.
+    let dry_run = match !snapshot.is_copy && has_gates(snapshot, owner.namespace()) == Ok(false) {
+        true => Ok(Ok(None)),
+        false => snapshot.dry_run(owner.namespace(), &new_pod(owner, template, predecessor)),
+    };
+    let admitted = if let Ok(Ok(Some(pod))) = dry_run { &pod["spec"] } else { spec };
+    // Quotas come last, and a replacement gets the share of its predecessor.
+    let lasts = |message: &&str| {
+        predecessor.and_then(|pod| shares(pod, message)).is_none_or(|all| !all.iter().all(Share::fits))
+    };
     let others = [
-        admission(snapshot, owner, template, pods.first().copied()),
-        placement(snapshot, owner, spec, pods),
+        dry_run.map(|outcome| outcome.err().filter(lasts).map(|message| refused(snapshot, owner, message))),
+        placement(snapshot, owner, admitted, pods),
         configuration::pull_secrets(snapshot, owner, spec),
     ];
     Answer::worst(owner, [Ok(found)].into_iter().chain(others))
+}
+
+/// Examines the replacement of a pod that a drain evicts. Returns its obstacles other than a lack of room, and its spec after admission.
+pub fn replacement(snapshot: &Snapshot, owner: &Object, pod: &Value) -> (Option<Answer>, Option<PodSpec>) {
+    let template = &owner["spec"]["template"];
+    let dry_run = snapshot.dry_run(owner.namespace(), &new_pod(owner, template, Some(pod)));
+    let admitted = if let Ok(Ok(Some(pod))) = dry_run { owner.decode_part(&pod["spec"]).ok() } else { None };
+    let refusal = match dry_run {
+        Err(_) if has_gates(snapshot, owner.namespace()) == Ok(false) => Ok(None),
+        // The prediction counts a copy of the pod in the quotas, and so misses only a replacement that needs more.
+        other => other.map(|outcome| {
+            let is_counted = |share: &Share| share.fits() || share.requested <= share.freed;
+            outcome.err().filter(|message| shares(pod, message).is_none_or(|all| !all.iter().all(is_counted)))
+        }),
+    };
+    let checks = [
+        refusal.map(|message| message.map(|message| refused(snapshot, owner, message))),
+        configuration::missing(snapshot, owner, &template["spec"]),
+    ];
+    (Answer::worst(owner, checks), admitted)
 }
 
 /// Checks the objects without which admission refuses a pod.
@@ -65,7 +96,7 @@ pub fn named_objects(snapshot: &Snapshot, owner: &Object, spec: &Value) -> Check
 /// Returns the answer for a controller whose pods admission refuses with `message`.
 pub fn refused(snapshot: &Snapshot, owner: &Object, message: &str) -> Answer {
     // Without the name of the pod, the refusals of many workloads are one cause.
-    let message = without_pod_name(message);
+    let message = message.split_once(" is forbidden: ").map_or(message, |(_, reason)| reason);
     let namespace = owner.namespace();
     let has = |part: &str| message.contains(part);
     let help = if has("quota") {
@@ -96,10 +127,6 @@ pub fn refused(snapshot: &Snapshot, owner: &Object, message: &str) -> Answer {
         .fold(answer, |answer, range| answer.with_note(&format!("The defaults and limits of {range} apply")))
 }
 
-pub fn without_pod_name(refusal: &str) -> &str {
-    refusal.split_once(" is forbidden: ").map_or(refusal, |(_, reason)| reason)
-}
-
 /// Returns the claims of a template, and those that a StatefulSet has made for its pods.
 fn claim_names(owner: &Object, spec: &Value, pods: &[&Object]) -> Vec<String> {
     let named =
@@ -116,20 +143,6 @@ fn claims(snapshot: &Snapshot, owner: &Object, spec: &Value, pods: &[&Object]) -
         None => Ok(Some(pod::missing_claim(owner, &name))),
     };
     Ok(Answer::worst(owner, claim_names(owner, spec, pods).into_iter().map(check)))
-}
-
-/// Sends a dry run. A real cluster is spared it if it has nothing that could refuse the pod.
-fn admission(snapshot: &Snapshot, owner: &Object, template: &Value, predecessor: Option<&Object>) -> Check {
-    let namespace = owner.namespace();
-    if !snapshot.is_copy && has_gates(snapshot, namespace) == Ok(false) {
-        return Ok(None);
-    }
-    let Some(message) = snapshot.refusal(namespace, &new_pod(owner, template))? else { return Ok(None) };
-    // Quotas come last, and a replacement gets the share of its predecessor.
-    if predecessor.is_some_and(|pod| fits_in_place_of(pod, message) == Some(true)) {
-        return Ok(None);
-    }
-    Ok(Some(refused(snapshot, owner, message)))
 }
 
 fn has_gates(snapshot: &Snapshot, namespace: &str) -> Read<bool> {
@@ -159,22 +172,43 @@ fn has_gates(snapshot: &Snapshot, namespace: &str) -> Read<bool> {
 }
 
 /// Returns the pod that a controller would create.
-pub fn new_pod(owner: &Value, template: &Value) -> Value {
+fn new_pod(owner: &Object, template: &Value, predecessor: Option<&Value>) -> Value {
     let mut spec = template["spec"].clone();
     let names =
         Vec::from_iter(items(&owner["spec"]["volumeClaimTemplates"]).map(|claim| &claim["metadata"]["name"]));
     let others = items(&spec["volumes"]).filter(|volume| !names.contains(&&volume["name"])).cloned();
     let made = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     spec["volumes"] = Value::Array(others.chain(made).collect());
+    // Policies often refuse pods without an owner. Blocking its deletion would need another permission.
+    let mut owners = Vec::from_iter(
+        predecessor.into_iter().flat_map(|pod| items(&pod["metadata"]["ownerReferences"])).cloned(),
+    );
+    owners.iter_mut().for_each(|owner| owner["blockOwnerDeletion"] = false.into());
     let metadata = json!({
-        "name": format!("{}-next", text(&owner["metadata"]["name"]).chars().take(58).collect::<String>().trim_end_matches(['.', '-'])),
+        "ownerReferences": owners,
+        "name": format!("{}-next", owner.name().chars().take(58).collect::<String>().trim_end_matches(['.', '-'])),
         "labels": template["metadata"]["labels"], "annotations": template["metadata"]["annotations"],
     });
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
 
-/// Returns whether a pod that a quota has refused with `message` fits when `pod` is gone; `None` for another message.
-pub fn fits_in_place_of(pod: &Value, message: &str) -> Option<bool> {
+/// A resource of a quota that a new pod exceeds.
+struct Share {
+    requested: Quantity,
+    /// The usage of the pod that it replaces.
+    freed: Quantity,
+    /// The room in the quota while that pod exists.
+    free: Quantity,
+}
+
+impl Share {
+    fn fits(&self) -> bool {
+        self.requested <= self.free.plus(&self.freed)
+    }
+}
+
+/// Returns the resources for which a quota has refused the successor of `pod` with `message`; `None` for another message.
+fn shares(pod: &Value, message: &str) -> Option<Vec<Share>> {
     let amounts = |label: &str| {
         let list = message.split_once(label)?.1.split(", ").next()?;
         let parse = |entry| {
@@ -189,10 +223,11 @@ pub fn fits_in_place_of(pod: &Value, message: &str) -> Option<bool> {
         ("limits", resource) => resources.limits().remove(resource),
         (_, resource) => resources.requests().remove(resource),
     };
-    Some(requested.iter().all(|(name, amount)| {
-        let total = used.get(name).zip(freed(name)).map(|(used, freed)| used.plus(amount).minus(&freed));
-        total.zip(limited.get(name)).is_some_and(|(total, limit)| total <= *limit)
-    }))
+    let share = |(name, requested)| {
+        let free = limited.get(name)?.minus(used.get(name)?);
+        Some(Share { requested, freed: freed(name).unwrap_or_default(), free })
+    };
+    requested.into_iter().map(share).collect()
 }
 
 /// Checks that a node would take the pod if it had no other pods. A pod with a local volume needs the node of that volume.

@@ -159,17 +159,13 @@ impl Fetcher<'_> {
     }
 
     async fn json(&self, path: &str) -> Result<Value, Failure> {
-        let body = self.send(http::Request::get(path), "").await?;
-        // A document may be an array.
-        let parsed =
-            api::json::parse_lazily(body.as_bytes()).map_or_else(|| api::json::parse(body.as_bytes()), Ok);
-        parsed.map_err(|error| Failure::Other(format!("the response is not JSON: {error}")))
+        parse(&self.send(http::Request::get(path), "").await?)
     }
 
     async fn dry_run(&self, namespace: &str, pod: &str) -> Result<Response, Failure> {
         let request = http::Request::post(format!("{}?dryRun=All", POD.path(namespace)));
         match self.send(request.header(http::header::CONTENT_TYPE, "application/json"), pod).await {
-            Ok(_) => Ok(Response::Nothing),
+            Ok(admitted) => parse(&admitted).map(Response::Document),
             Err(Failure::Status(code, message)) if is_refusal(code, &message) => Ok(Response::Text(message)),
             Err(failure) => Err(failure),
         }
@@ -197,8 +193,15 @@ impl Fetcher<'_> {
     }
 }
 
+fn parse(body: &str) -> Result<Value, Failure> {
+    // A document may be an array.
+    let parsed =
+        api::json::parse_lazily(body.as_bytes()).map_or_else(|| api::json::parse(body.as_bytes()), Ok);
+    parsed.map_err(|error| Failure::Other(format!("the response is not JSON: {error}")))
+}
+
 /// Returns whether the failure of a dry run is the decision of admission, which the pod of a controller would get, too.
-pub fn is_refusal(code: u16, message: &str) -> bool {
+fn is_refusal(code: u16, message: &str) -> bool {
     let is_about_request = ["cannot create resource", "does not support dry run"];
     let is_final = matches!(code, 400 | 403 | 422) || message.contains("webhook");
     is_final && !is_about_request.iter().any(|part| message.contains(part))

@@ -54,7 +54,7 @@ enum Response {
     Document(Value),
     /// A log, or the message of a refusal.
     Text(String),
-    /// The object or path does not exist, or the pod was admitted.
+    /// The object or path does not exist.
     Nothing,
 }
 
@@ -125,9 +125,13 @@ impl Snapshot {
         Ok(self.ask(Request::Log(path))?.text().unwrap_or_default())
     }
 
-    /// Returns the message with which admission refuses a new pod.
-    pub fn refusal(&self, namespace: &str, pod: &Value) -> Read<Option<&str>> {
-        Ok(self.ask(Request::DryRun { namespace: namespace.to_owned(), pod: pod.to_string() })?.text())
+    /// Returns a new pod as admission would store it, or the message with which admission refuses it.
+    pub fn dry_run(&self, namespace: &str, pod: &Value) -> Read<Result<Option<&Value>, &str>> {
+        Ok(match self.ask(Request::DryRun { namespace: namespace.to_owned(), pod: pod.to_string() })? {
+            Response::Text(refusal) => Err(refusal),
+            Response::Document(admitted) => Ok(Some(admitted)),
+            _ => Ok(None),
+        })
     }
 
     /// Returns the newest event of an object that `matches`. Events only add details, so `None` also if they cannot be read.

@@ -422,6 +422,14 @@ fn admission_is_asked_if_something_could_refuse_a_pod() {
 }
 
 #[test]
+fn the_pod_that_admission_returns_needs_a_node() {
+    let mut cluster = Cluster::new();
+    cluster.add("/api/v1/namespaces/shop/limitranges/defaults", json!({}));
+    cluster.objects.insert(format!("POST {PODS}"), json!({"spec": {"nodeSelector": {"added": "yes"}}}));
+    cluster.expect(Broken, "no node can take its next pod");
+}
+
+#[test]
 fn a_warning_of_an_ingress_counts_until_it_ends() {
     let mut cluster = Cluster::new();
     let mut report = |revision: &str, reason: &str, message: &str| {

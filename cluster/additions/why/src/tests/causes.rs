@@ -72,6 +72,26 @@ fn negative(kind: &str, reason: &str) -> Value {
 }
 
 #[test]
+fn a_volume_that_prevents_a_restart_is_named() {
+    let now = jiff::Timestamp::now();
+    for (finished, expected) in [(-60, "cannot start again: no disk"), (60, "exited with code 137")] {
+        let ended = json!({"exitCode": 137, "finishedAt": now + jiff::SignedDuration::from_secs(finished)});
+        let pod = json!({
+            "metadata": {"name": "a", "namespace": "shop", "uid": "p"}, "spec": {"nodeName": "a", "containers": [{"name": "c"}]},
+            "status": {"phase": "Running", "containerStatuses": [{"name": "c", "state": {"terminated": ended}}]},
+        });
+        let event = json!({"type": "Warning", "reason": "FailedMount", "message": "no disk", "lastTimestamp": now, "involvedObject": {"uid": "p"}});
+        let objects = json!({
+            "/api/v1/namespaces/shop/pods/a": pod,
+            "/api/v1/namespaces/shop/events": {"items": [event]},
+            "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}},
+        });
+        let found = describe("pod", objects);
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
 fn an_unfinished_rollout_and_a_waiting_roll_are_named() {
     let strategy = |strategy: Value| json!({"updateStrategy": strategy});
     for (kind, mut spec, [ready, updated], digest, expected) in [

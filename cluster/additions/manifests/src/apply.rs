@@ -1,15 +1,17 @@
 //! Reads the directory, and applies the files that are due.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use api::json::Value;
 use client::{EventType, Recorder};
 use tokio::time::Instant;
 
 use crate::files::Stamp;
-use crate::objects::{FIELD_MANAGER, Failures, Kinds};
+use crate::objects::{self, FIELD_MANAGER, Failures, Kinds};
 use crate::record::{Entry, Version};
 use crate::report::{Directory, FileState};
 use crate::runs;
@@ -28,7 +30,11 @@ struct Tracked {
     retry: Duration,
     /// Last result that was logged.
     reported: FileState,
+    objects: Digests,
 }
+
+/// Hashes of the objects of a file, by their groups and identities.
+type Digests = BTreeMap<(String, String), u64>;
 
 /// Keeps the files of a directory applied, until the future is dropped. `server`: the name of this server.
 pub async fn run(client: kube::Client, directory: Directory, server: String) {
@@ -59,11 +65,19 @@ pub async fn run(client: kube::Client, directory: Directory, server: String) {
                 due: Instant::now() + POLL / 2,
                 retry: POLL,
                 reported: FileState::Pending,
+                objects: Digests::new(),
             };
-            let file = tracked.entry(name.clone()).or_insert_with(new);
-            if file.due <= Instant::now() {
-                let result = apply_file(&client, dir.join(&name), &name, stamp, &server).await;
-                let state = result.unwrap_or_else(|error| FileState::Failed(errors::with_causes(&error)));
+            if tracked.entry(name.clone()).or_insert_with(new).due <= Instant::now() {
+                let mut objects = Digests::new();
+                let result = apply_file(&client, dir.join(&name), &name, stamp, &server, &mut objects).await;
+                let state = match result {
+                    Ok(applied @ FileState::Applied(_)) => {
+                        conflict(&tracked, &name, &objects).unwrap_or(applied)
+                    }
+                    other => other.unwrap_or_else(|error| FileState::Failed(errors::with_causes(&error))),
+                };
+                let file = tracked.get_mut(&name).expect("it was inserted");
+                file.objects = objects;
                 directory.results().insert(name.clone(), (stamp, state.clone()));
                 let event = file.finish(&name, state);
                 // Without the API, the log has to suffice.
@@ -76,6 +90,22 @@ pub async fn run(client: kube::Client, directory: Directory, server: String) {
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Returns a failure if another file has one of the `objects` of `name` with other content. The two would undo each other.
+fn conflict(tracked: &BTreeMap<String, Tracked>, name: &str, objects: &Digests) -> Option<FileState> {
+    tracked.iter().filter(|(other, _)| *other != name).find_map(|(other, file)| {
+        let differs =
+            |(key, digest): &(_, &u64)| file.objects.get(*key).is_some_and(|found| found != *digest);
+        let ((_, identity), _) = objects.iter().find(differs)?;
+        Some(FileState::Failed(format!("{other} has {identity} with other content: keep it in one file")))
+    })
+}
+
+fn digest(object: &Value) -> ((String, String), u64) {
+    let group = objects::text(object, "/apiVersion").rsplit_once('/').unwrap_or_default().0;
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(api::json::to_vec(object));
+    ((group.to_owned(), objects::identity(object)), hash)
 }
 
 impl Tracked {
@@ -101,13 +131,14 @@ impl Tracked {
     }
 }
 
-/// Applies all objects of a file. The result has advice if some are for another product.
+/// Applies all objects of a file. The result has advice if some are for another product. Fills `digests`.
 async fn apply_file(
     client: &kube::Client,
     path: PathBuf,
     name: &str,
     stamp: Stamp,
     server: &str,
+    digests: &mut Digests,
 ) -> Result<FileState> {
     let text = tokio::fs::read(&path).await.map(base::config_file::to_text).context("read the file");
     let (objects, text) = match text.and_then(|text| Ok((crate::files::parse(&text)?, text))) {
@@ -118,6 +149,7 @@ async fn apply_file(
     if objects.is_empty() {
         return Ok(FileState::Applied("0 objects".to_owned()));
     }
+    digests.extend(objects.iter().map(digest));
     let mut kinds = Kinds::new(client);
     let copy = Entry::new(&text, stamp.modified, server);
     let version = Version::new(client, name, &copy);

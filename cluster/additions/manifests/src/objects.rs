@@ -1,6 +1,6 @@
 //! Requests for objects of any kind.
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use api::json::Value;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
 use kube::discovery::{self, Scope};
@@ -51,7 +51,12 @@ impl Kinds {
 
     /// Applies an object on the server side.
     pub async fn apply(&mut self, object: &Value, manager: &str) -> Result<()> {
-        self.api(object).await?.patch(name(object), &apply_params(manager), &Patch::Apply(object)).await?;
+        let api = self.api(object).await?;
+        let applied = api.patch(name(object), &apply_params(manager), &Patch::Apply(object)).await?;
+        ensure!(
+            applied.metadata.deletion_timestamp.is_none(),
+            "it is being deleted, and is created again when it is gone"
+        );
         Ok(())
     }
 
@@ -98,10 +103,19 @@ pub fn name(object: &Value) -> &str {
     text(object, "/metadata/name")
 }
 
-fn is_invalid(error: &kube::Error) -> bool {
-    // As in Kubernetes, an unknown field in an applied object has the status 500.
-    matches!(error, kube::Error::Api(status)
-        if matches!(status.code, 400 | 422) || status.message.contains("failed to create typed patch object"))
+/// Returns the kind, namespace and name. The record of runs stores this text.
+pub fn identity(object: &Value) -> String {
+    let namespace = Some(text(object, "/metadata/namespace")).filter(|name| !name.is_empty());
+    format!("{}/{}/{}", text(object, "/kind"), namespace.unwrap_or("default"), name(object))
+}
+
+pub fn is_invalid(error: &kube::Error) -> bool {
+    is_mistyped(error) || matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 422))
+}
+
+/// As in Kubernetes, an unknown field in an applied object has the status 500.
+pub fn is_mistyped(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.message.contains("failed to create typed patch object"))
 }
 
 fn message(error: kube::Error) -> String {

@@ -133,9 +133,9 @@ fn replacement(own: Entry, recorded: Option<Entry>) -> Result<Option<Entry>> {
         Some(recorded) if recorded.server == own.server || recorded.modified < own.modified => {
             Ok(Some(Entry { modified: own.modified.max(recorded.modified), ..own }))
         }
-        Some(Entry { server, .. }) => {
+        Some(Entry { server, modified, .. }) => {
             bail!(
-                "{server} has applied a newer file of this name: copy it to {}, or remove the file there",
+                "{server} has applied a newer file of this name, from {modified:.0}: copy that file to {}, or remove this one, or give it a later time",
                 own.server
             )
         }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use api::json::{Value, json};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 
-use crate::objects::{FIELD_MANAGER, Kinds, apply_params, name, text};
+use crate::objects::{FIELD_MANAGER, Kinds, apply_params, identity, is_invalid, is_mistyped, name, text};
 use crate::record::{Origin, Version};
 
 /// Beginning of the finalizer, which ends with digits of the version.
@@ -31,12 +31,6 @@ pub fn runs_once(object: &Value) -> bool {
         ("v1", "Pod") => matches!(text(object, "/spec/restartPolicy"), "Never" | "OnFailure"),
         _ => false,
     }
-}
-
-/// Returns the object's name in the record.
-fn identity(object: &Value) -> String {
-    let namespace = Some(text(object, "/metadata/namespace")).filter(|name| !name.is_empty());
-    format!("{}/{}/{}", text(object, "/kind"), namespace.unwrap_or("default"), name(object))
 }
 
 /// Returns the objects that count as run although the record does not have them: as after an upgrade, a renaming of the file,
@@ -82,6 +76,7 @@ pub async fn start_once(kinds: &mut Kinds, object: &Value, version: &Version) ->
             }
             Some(existing) if has_run || existing.finalizers().contains(&finalizer) => existing,
             Some(earlier) => {
+                check_content(&api, object).await?;
                 delete(&api, &earlier).await?;
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 continue;
@@ -94,6 +89,19 @@ pub async fn start_once(kinds: &mut Kinds, object: &Value, version: &Version) ->
         }
     }
     bail!("waiting for the end of the earlier one")
+}
+
+/// Fails for an invalid object, while the earlier one of its name exists. A mistake in a file must not end a running Job.
+async fn check_content(api: &Objects, object: &Value) -> Result<()> {
+    // Only an apply reports unknown fields, but it also refuses to change immutable ones.
+    let applied =
+        api.patch(name(object), &apply_params(FIELD_MANAGER).dry_run(), &Patch::Apply(object)).await;
+    if let Some(error) = applied.err().filter(is_mistyped) {
+        return Err(error.into());
+    }
+    let creation = PostParams { dry_run: true, ..PostParams::default() };
+    let created = api.create(&creation, &serde_json::from_slice(&api::json::to_vec(object))?).await;
+    created.err().filter(is_invalid).map_or(Ok(()), |error| Err(error.into()))
 }
 
 async fn confirm(api: &Objects, started: &DynamicObject, identity: &str, version: &Version) -> Result<()> {

@@ -132,6 +132,11 @@ pub fn judge<'a>(
     if !is_descriptive(key) && (key.contains('/') || is_custom(&object.new)) {
         return unless_found("a controller may act on that key");
     }
+    let is_ownership =
+        key.starts_with("meta.helm.sh/") || (key == "app.kubernetes.io/managed-by" && field.old == "Helm");
+    if is_ownership && !is_template && !field.old.is_null() {
+        return unless_found("Helm recognizes its objects by that key");
+    }
     let is_version = key.ends_with("chart") || key.ends_with("version");
     if map == "labels" && ["ConfigMap", "Secret"].contains(&kind) && !field.old.is_null() && !is_version {
         return unless_found("a program may find it by that label");
@@ -173,6 +178,8 @@ mod tests {
             ("ConfigMap", "labels", "dashboard", "a", false),
             ("Pod", "labels", "app", "a", false),
             ("Service", "annotations", "release", "a", true),
+            ("Service", "annotations", "meta.helm.sh/release-name", "a", false),
+            ("Service", "labels", "app.kubernetes.io/managed-by", "Helm", false),
             ("Service", "annotations", "metallb.io/address-pool", "a", false),
         ] {
             let [old, new] = [old, "b"]

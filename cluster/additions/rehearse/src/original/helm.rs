@@ -85,7 +85,7 @@ pub fn secret_name(manifest: &Value, namespace: &str) -> Name {
     Name::new("Secret", named.unwrap_or(namespace), meta::name(manifest))
 }
 
-/// Returns the manifests of the Secrets of all deployed revisions. It omits those that a later revision, which has failed or is
+/// Returns the manifests of the Secrets of all deployed revisions. It omits the keys that a later revision, which has failed or is
 /// pending, may have changed.
 pub fn deployed_secrets(objects: &[Value]) -> BTreeMap<Name, Value> {
     let mut all = BTreeMap::new();
@@ -96,9 +96,14 @@ pub fn deployed_secrets(objects: &[Value]) -> BTreeMap<Name, Value> {
             indices[deployed..].iter().map(|index| decode(&objects[*index]).as_ref().map(secrets));
         let agreed = revisions.reduce(|earlier, later| {
             let (mut earlier, later) = (earlier?, later?);
-            earlier.retain(|name, secret| {
-                later.get(name).is_none_or(|later| secret_values(later) == secret_values(secret))
-            });
+            for (secret, later) in
+                earlier.iter_mut().filter_map(|(name, secret)| Some((secret, later.get(name)?)))
+            {
+                let (mut values, later) = (secret_values(secret), secret_values(later));
+                values.retain(|key, value| later.get(key) == Some(value));
+                api::json::remove(secret, "stringData");
+                secret["data"] = Value::from_iter(values);
+            }
             Some(earlier)
         });
         all.extend(agreed.flatten().unwrap_or_default());

@@ -5,7 +5,7 @@
 
 use api::annotations::{ACME, SETTINGS, Setting};
 use api::json::{Value, get, items, members};
-use api::well_known::{OWN_GROUP, RESTORE_MANAGER, UNDO_MANAGER};
+use api::well_known::{OWN_GROUP, RESTORE_MANAGER, SYSTEM_NAMESPACE, UNDO_MANAGER};
 use api::{FieldError, Status};
 use base::config_file::closest;
 
@@ -18,6 +18,8 @@ const TEMPLATES: [&str; 5] =
     ["", "template.", "spec.template.", "spec.jobTemplate.", "spec.jobTemplate.spec.template."];
 const WORKLOADS: [&str; 7] =
     ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob"];
+/// Charts repeat their common annotations on objects such as Services, but not on these.
+const CLUSTER_KINDS: [&str; 3] = ["Namespace", "PersistentVolume", "StorageClass"];
 /// Bounds the work for an object with very many keys of Trireme.
 const MAX_KEYS: usize = 256;
 
@@ -26,7 +28,7 @@ struct Entry<'o> {
     /// Path of its metadata.
     path: String,
     metadata: &'o Value,
-    /// `Pod`, `claim`, or the kind of a workload. Empty for other objects, and for those whose owner may copy any annotation.
+    /// `Pod`, `claim`, or the kind of a workload or of [`CLUSTER_KINDS`]. Empty for other objects, and for those whose owner may copy any annotation.
     holder: &'o str,
     is_label: bool,
     key: &'o str,
@@ -73,7 +75,7 @@ fn entries(object: &Value) -> Vec<Entry<'_>> {
     let kind = match object["kind"].as_str().unwrap_or_default() {
         _ if !items(object, "metadata.ownerReferences").is_empty() => "",
         "PersistentVolumeClaim" => "claim",
-        kind if kind == "Pod" || WORKLOADS.contains(&kind) => kind,
+        kind if kind == "Pod" || WORKLOADS.contains(&kind) || CLUSTER_KINDS.contains(&kind) => kind,
         _ => "",
     };
     let mut found = Vec::new();
@@ -109,7 +111,10 @@ fn entries(object: &Value) -> Vec<Entry<'_>> {
 impl Entry<'_> {
     fn has_effect(&self, setting: &Setting) -> bool {
         let is_named = |name: &str| setting.objects.contains(name);
-        is_named(self.holder)
+        let is_other_namespace = self.holder == "Namespace"
+            && is_named(SYSTEM_NAMESPACE)
+            && self.metadata["name"] != SYSTEM_NAMESPACE;
+        (is_named(self.holder) && !is_other_namespace)
             || is_named("any object")
             || (WORKLOADS.contains(&self.holder) && is_named("workload"))
     }
@@ -181,7 +186,17 @@ mod tests {
         const WITH_CLAIM: &str = r#"{"kind": "StatefulSet", "metadata": {"annotations": ENTRY},
             "spec": {"volumeClaimTemplates": [{"metadata": {"annotations": ENTRY}}]}}"#;
         const OWNED: &str = r#"{"kind": "Pod", "metadata": {"annotations": ENTRY, "ownerReferences": [{}]}}"#;
+        const SHOP: &str = r#"{"kind": "Namespace", "metadata": {"name": "shop", "annotations": ENTRY}}"#;
+        const SYSTEM: &str =
+            r#"{"kind": "Namespace", "metadata": {"name": "kube-system", "annotations": ENTRY}}"#;
+        const VOLUME: &str = r#"{"kind": "PersistentVolume", "metadata": {"annotations": ENTRY}}"#;
         for (place, name, value, old, is_refused) in [
+            (SHOP, "backup", "true", None, false),
+            (SHOP, "keep-data", "true", None, true),
+            (SHOP, "fence-by-default", "true", None, true),
+            (SYSTEM, "fence-by-default", "true", None, false),
+            (VOLUME, "keep-data", "true", None, false),
+            (VOLUME, "backup", "true", None, true),
             (SET, "backup", "true", None, true),
             (SET, "backup", "true", Some("true"), false),
             (SET, "before-backup", "sync", None, true),

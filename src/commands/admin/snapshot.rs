@@ -177,10 +177,10 @@ async fn restore(options: &RestoreOptions) -> Result<()> {
         option = format!(" --encryption-provider-config {}", path.display());
     }
     println!(
-        "\nThe revision was increased and the history removed, so that watches of clients of the old cluster list \
-         again.\nStart the server with: trireme server --data-dir {}{option}\nIt takes over no settings of the old \
+        "\nThe revision was increased, so that watches of clients of the old cluster list again.\nStart the server with: \
+         trireme server --data-dir {}{option}\nIn a local cluster, run `trireme local up` instead.\nIt takes over no settings of the old \
          servers, such as backupTarget: give it those that it needs.\nOther servers join it with empty data \
-         directories.\nIf nodes were lost, too, `trireme volume restore --all` restores their volumes when new ones have joined.",
+         directories.\nWhen the nodes are ready, `trireme volume restore --all` restores the volumes that were deleted or lost since.",
         data_dir.display()
     );
     Ok(())

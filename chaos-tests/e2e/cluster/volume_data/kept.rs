@@ -76,6 +76,20 @@ pub fn undo() {
     assert_includes(&lab.rows("db-0"), &moved);
 }
 
+/// `keep-data=false` also erases the copy of an earlier move, which undo would otherwise restore.
+pub fn erasure() {
+    let lab = Lab::start(1, SMALL);
+    move_without_backup(&lab);
+    assert_contains(&lab.admin.succeeds("volume data -n shop data-db-0"), &["--directory"]);
+    lab.cluster.k("-n shop annotate pvc data-db-0 trireme.io/keep-data=false");
+    lab.admin.delete(SHOP);
+    wait::until("the volume is deleted", || lab.admin.list("/api/v1/persistentvolumes").is_empty());
+    let left = text(&lab.admin.run("volume data -n shop data-db-0"));
+    assert!(!left.contains("--directory pvc-"), "{left}");
+    let undone = lab.admin.run("undo namespace/shop --yes");
+    assert!(!undone.status.success(), "{}", text(&undone));
+}
+
 /// Returns the rows from before the move, and the new node. The lab has no schedule, so the move starts no backup.
 fn move_without_backup(lab: &Lab) -> (Rows, &'static str) {
     let rows = lab.await_writes();

@@ -31,6 +31,7 @@ pub fn tests() -> Vec<Trial> {
         test("volume_data::kept::after_restores_and_a_deletion", kept::restores_and_deletion),
         test("volume_data::kept::after_a_move", kept::moves),
         test("volume_data::kept::for_an_undo", kept::undo),
+        test("volume_data::kept::erased_with_its_claim", kept::erasure),
         test("volume_data::kept_data_yields_to_a_backup", full_disk::run),
         test("volume_data::kept::yields_only_to_jobs_that_fit", kept_space::kept_data_yields),
         test("volume_data::postgres::lost_node", losses::node),

@@ -42,6 +42,8 @@ pub async fn plan(state: &ServerState, question: &Question) -> Result<Plan, Volu
             facts.records.iter().flat_map(|record| &record.backups).map(|backup| &backup.server),
         );
         let is_stopped = |name: &&String| !running.contains(name) && **name != state.options.server;
+        // Another server may have all backups.
+        facts.is_target_unused &= servers.iter().all(|name| **name == state.options.server);
         facts.stopped_servers = servers.into_iter().filter(is_stopped).cloned().collect();
     }
     facts.was_restored = (state.membership)().was_restored;

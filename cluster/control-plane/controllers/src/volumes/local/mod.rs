@@ -31,10 +31,13 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::PostParams;
 pub use plan::unfilled_volume;
 use plan::{ClaimStep, VolumeStep};
+use rules::volume_transfer::parse_directory;
 use rules::volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, claim_ref, class_of_claim, volume_name};
 use serde::Deserialize;
 use std::time::Duration;
 
+/// Number of nodes that are asked at a time.
+const PARALLEL_NODES: usize = 64;
 /// Interval at which a node is asked about a running copy.
 const COPY_POLL: Duration = Duration::from_secs(1);
 /// Delay before the next check of a released volume that has a claim again.
@@ -230,10 +233,19 @@ impl LocalVolumeProvisioner {
                 return Ok(());
             };
             let class = keep_data::read_class(&self.context, &now).await?;
-            let path = format!("{directory}?{}", plan::deletion_query(&now, class.as_ref()));
-            if let Err(error) =
-                self.send_to_agent::<serde_json::Value>(node, &path, http::Method::DELETE).await
-            {
+            let query = plan::deletion_query(&now, class.as_ref());
+            let deletion = async {
+                if query == plan::ERASE && parse_directory(directory).is_some() {
+                    self.erase_earlier_directories(directory).await?;
+                }
+                self.send_to_agent::<serde_json::Value>(
+                    node,
+                    &format!("{directory}?{query}"),
+                    http::Method::DELETE,
+                )
+                .await
+            };
+            if let Err(error) = deletion.await {
                 failed(&error_message(&error));
                 return Err(error);
             }
@@ -241,6 +253,24 @@ impl LocalVolumeProvisioner {
         ignore_not_found(
             api.replace(name(&now.metadata), &PostParams::default(), &plan::without_finalizer(&now)).await,
         )?;
+        Ok(())
+    }
+
+    /// Erases what the ready nodes keep from the moves and restores of a volume. No record names all those nodes.
+    async fn erase_earlier_directories(&self, directory: &str) -> Result<(), kube::Error> {
+        let (nodes, path) = (self.context.caches.nodes.list(), format!("{directory}/kept"));
+        let ready: Vec<_> = nodes.iter().filter(|node| rules::nodes::is_ready(node)).collect();
+        for batch in ready.chunks(PARALLEL_NODES) {
+            let requests = batch
+                .iter()
+                .map(|node| self.send_to_agent::<serde_json::Value>(node, &path, http::Method::DELETE));
+            for error in futures::future::join_all(requests).await.into_iter().filter_map(Result::err) {
+                // A kubelet lacks the route.
+                if ![400, 404, 405].into_iter().any(|code| has_status_code(&error, code)) {
+                    return Err(error);
+                }
+            }
+        }
         Ok(())
     }
 

@@ -26,6 +26,8 @@ use rules::volumes::{
 
 /// Finalizer that keeps a volume's object until its directory is removed.
 const FINALIZER: &str = "trireme.io/local-path";
+/// The [`deletion_query`] of a volume whose data is not kept.
+pub(super) const ERASE: &str = "keep=false";
 const ONE_NODE: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,7 +187,7 @@ pub(super) fn deletion_query(volume: &PersistentVolume, class: Option<&StorageCl
     match (awaits_data(volume), keeps_data(volume, class)) {
         (true, _) => "keep=true&withdraw=true",
         (false, true) => "keep=true",
-        (false, false) => "keep=false",
+        (false, false) => ERASE,
     }
 }
 

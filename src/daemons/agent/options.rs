@@ -272,6 +272,7 @@ impl Options {
             external_ips.is_empty() || !add_ons.is_network_only,
             "--node-external-ip conflicts with --network-only: the kubelet sets the addresses of the node"
         );
+        config::check_tracing_endpoint(self.tracing_endpoint.as_deref())?;
         let name = self.name.or_else(|| joined_name(&data_dir));
         Ok(Settings {
             name: name.map_or_else(config::host_name, Ok)?,
@@ -306,7 +307,7 @@ impl Options {
             logs: self.logs,
             tracing_endpoint: self.tracing_endpoint,
             machine: self.machine,
-            cluster_domain: self.cluster_domain.unwrap_or_else(|| "cluster.local".into()),
+            cluster_domain: config::cluster_domain(self.cluster_domain)?,
         })
     }
 

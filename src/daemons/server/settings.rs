@@ -126,7 +126,10 @@ impl Settings {
             listen,
             advertise_address,
             detected_address,
-            peer_listen: options.peer_listen.unwrap_or(SocketAddr::new(any_address, 2380)),
+            peer_listen: apart_from(
+                listen,
+                options.peer_listen.unwrap_or(SocketAddr::new(any_address, 2380)),
+            )?,
             join: options.join.clone(),
             learner: options.learner,
             passive: options.passive,
@@ -145,7 +148,7 @@ impl Settings {
             service_cidrs: services.transpose()?,
             cluster_cidrs,
             load_balancer_addresses: load_balancer_addresses(options, &pods)?,
-            cluster_domain: options.cluster_domain.clone().unwrap_or("cluster.local".into()),
+            cluster_domain: config::cluster_domain(options.cluster_domain.clone())?,
             encryption_provider_config: options.encryption_provider_config.clone(),
             admission: admission_config(options)?,
             scheduler: scheduler_config(options.scheduler_config.as_ref())?,
@@ -209,6 +212,14 @@ impl Settings {
     pub fn peer_address(&self) -> String {
         SocketAddr::new(self.advertise_address, self.peer_listen.port()).to_string()
     }
+}
+
+/// Returns the address for peers, unless the API listens on it.
+fn apart_from(api: SocketAddr, peers: SocketAddr) -> Result<SocketAddr> {
+    let overlap = api.ip() == peers.ip() || api.ip().is_unspecified() || peers.ip().is_unspecified();
+    let is_shared = overlap && api.port() == peers.port() && api.port() != 0;
+    anyhow::ensure!(!is_shared, "--listen {api} and --peer-listen {peers} need different ports");
+    Ok(peers)
 }
 
 fn check_virtual_ip(address: Option<IpAddr>, listen: SocketAddr) -> Result<()> {
@@ -296,6 +307,11 @@ fn advertise_address(
                 "--advertise-address {address} must be an IPv6 address, like the first range of --cluster-cidr"
             )
         }
+        Some(address) if address.is_unspecified() => {
+            anyhow::bail!(
+                "--advertise-address {address} must be an address at which others reach this machine"
+            )
+        }
         Some(address) => Ok((address, None)),
         None => DetectedAddress::detect("--advertise-address", pods.addr().is_ipv6(), data_dir, join)
             .map(|detected| (detected.ip(), Some(detected))),
@@ -315,6 +331,23 @@ fn scheduler_config(path: Option<&PathBuf>) -> Result<scheduler::Config> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_with_which_a_server_cannot_work_are_refused() {
+        for (keys, expected) in [
+            ("tracingEndpoint: 'localhost:4317'", "must be the URL"),
+            ("peerListen: '192.0.2.7:6443'", "need different ports"),
+            ("advertiseAddress: 0.0.0.0", "others reach"),
+            ("clusterDomain: a b", "must be a DNS name"),
+            ("clusterCidr: 10.1.0.0/16, serviceCidr: 10.0.0.0/12", "leaves no address"),
+            ("auditLogPath: /", "is a directory"),
+        ] {
+            let address = if keys.starts_with("advertise") { "" } else { "advertiseAddress: 192.0.2.7, " };
+            let options = config::parse(&format!("{{name: a, {address}{keys}}}")).unwrap();
+            let error = Settings::resolve(&options).err().expect(keys).to_string();
+            assert!(error.contains(expected), "{keys}: {error}");
+        }
+    }
 
     #[test]
     fn the_api_must_listen_on_the_virtual_ip() {

@@ -63,6 +63,21 @@ pub fn token(given: Option<Secret>, file: Option<&Path>) -> Result<Option<Secret
     }
 }
 
+/// Returns the value of `--cluster-domain`.
+pub fn cluster_domain(given: Option<String>) -> Result<String> {
+    let domain = given.unwrap_or_else(|| "cluster.local".to_owned());
+    let is_valid =
+        api::formats::names::subdomain_with_underscore(&domain.trim_matches('.').to_lowercase()).is_empty();
+    ensure!(is_valid, "invalid --cluster-domain {domain:?}: must be a DNS name such as cluster.local");
+    Ok(domain)
+}
+
+pub fn check_tracing_endpoint(given: Option<&str>) -> Result<()> {
+    let Some(url) = given else { return Ok(()) };
+    observe::trace::check_endpoint(url)
+        .map_err(|reason| anyhow::anyhow!("invalid --tracing-endpoint {url:?}: {reason}"))
+}
+
 /// Returns the host name in lower case, as node names require.
 pub fn host_name() -> Result<String> {
     let name = rustix::system::uname().nodename().to_string_lossy().to_lowercase();

@@ -95,9 +95,18 @@ pub fn for_each_family<T: Member>(
 
 /// Returns the ranges of Services: those of `--service-cidr`, and defaults for the other families of the cluster.
 pub fn service_cidrs(cluster_cidrs: &[IpNet], given: &[IpNet]) -> Result<Vec<IpNet>> {
-    for_each_family(cluster_cidrs, ("--service-cidr", given), |is_ipv6| {
-        Ok(SERVICE_CIDRS[usize::from(is_ipv6)].parse()?)
-    })
+    let ranges = for_each_family(cluster_cidrs, ("--service-cidr", given), |is_ipv6| {
+        Ok(SERVICE_CIDRS[usize::from(is_ipv6)].parse::<IpNet>()?)
+    })?;
+    // Nodes get the parts of the range of pods that are outside of the range of Services.
+    if let Some((services, pods)) =
+        ranges.iter().zip(cluster_cidrs).find(|(services, pods)| services.contains(*pods))
+    {
+        bail!(
+            "--service-cidr {services} leaves no address of --cluster-cidr {pods} for pods: change one of them"
+        );
+    }
+    Ok(ranges)
 }
 
 /// Returns the address of the cluster DNS: the tenth in the first range of Services.

@@ -27,6 +27,7 @@ pub fn config(options: &Options) -> Result<Option<AuditConfig>> {
 
 fn log(options: &Options) -> Result<Option<LogConfig>> {
     let Some(path) = options.audit_log_path.as_ref() else { return Ok(None) };
+    anyhow::ensure!(!path.is_dir(), "--audit-log-path {} is a directory: name a file", path.display());
     let mut log = LogConfig::new(path);
     if let Some(days) = options.audit_log_maxage {
         log.rotation.max_age = DAY.saturating_mul(u32::try_from(days).unwrap_or(u32::MAX));

@@ -4,6 +4,8 @@ use anyhow::Result;
 use api::formats::settings::switch;
 use serde::{Deserialize, Serialize};
 
+use crate::support::config::check_tracing_endpoint;
+
 #[derive(clap::Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[group(skip)]
 #[serde(rename_all = "camelCase")]
@@ -45,6 +47,7 @@ impl ObservabilityOptions {
         let is_https = self.console_oidc_issuer_url.as_ref().is_none_or(|url| url.starts_with("https://"));
         anyhow::ensure!(is_https, "--console-oidc-issuer-url must begin with https://");
         self.log_archive.as_deref().map(crate::support::log_archive::open).transpose()?;
+        check_tracing_endpoint(self.tracing_endpoint.as_deref())?;
         let rate = self.tracing_sampling_rate_per_million.unwrap_or(0);
         anyhow::ensure!(rate <= 1_000_000, "--tracing-sampling-rate-per-million must be at most 1000000");
         Ok(())

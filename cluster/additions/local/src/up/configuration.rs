@@ -59,6 +59,13 @@ pub fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, C
     if !options.repair {
         create_mounted_dirs(&cluster)?;
     }
+    let earlier_mounts = previous.iter().flat_map(|previous| previous.setup.all_mounts());
+    for old in earlier_mounts.filter(|old| cluster.setup.all_mounts().all(|mount| mount.node != old.node)) {
+        eprintln!(
+            "{} is no longer mounted, so new containers do not see its files. To keep it, name it again.",
+            old.host.display()
+        );
+    }
     if previous.as_ref() != Some(&cluster) {
         host::private_files::write(&path, &serde_json::to_vec_pretty(&cluster)?)?;
     }

@@ -112,6 +112,36 @@ fn jobs_run_once(api: &Api, dir: &Path) {
             })
         });
     }
+    let reported = |text: &str| {
+        until(text, || {
+            check(api.get("/trireme/v1/reports/manifests").unwrap_or_default(), |all| {
+                all.to_string().contains(text)
+            })
+        })
+    };
+    let valid = std::fs::read_to_string(dir.join("job.yaml")).expect("a file");
+    let uid = api.get(JOB).expect("the Job")["metadata"]["uid"].clone();
+    for (from, to) in [("Never", "Sometimes"), ("restartPolicy", "restartPolice")] {
+        std::fs::write(dir.join("job.yaml"), valid.replace(from, to)).expect("a file");
+        reported(to);
+        let job = api.get(JOB).expect("an invalid file leaves the Job alone");
+        assert!(job["metadata"]["uid"] == uid && job["metadata"]["deletionTimestamp"].is_null(), "{job}");
+    }
+    std::fs::write(dir.join("job.yaml"), &valid).expect("a file");
+    until("the mended file has run", || {
+        check(api.get(JOB).unwrap_or_default(), |job| {
+            job["metadata"]["uid"].is_string()
+                && job["metadata"]["uid"] != uid
+                && job["metadata"]["finalizers"].is_null()
+        })
+    });
+    let rival =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "marker", "namespace": "shop"}});
+    std::fs::write(dir.join("rival.yaml"), rival.to_string()).expect("a file");
+    reported("ConfigMap/shop/marker with other content");
+    std::fs::remove_file(dir.join("rival.yaml")).expect("removed");
+    write_manifest(dir, "without-rival");
+    until("the directory was read again", || api.get("/api/v1/namespaces/without-rival"));
     // As its TTL would.
     api.delete(JOB).expect("deleted");
     let status = || api.get(JOB).err().as_ref().and_then(status_code);

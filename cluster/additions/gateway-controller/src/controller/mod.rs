@@ -60,7 +60,7 @@ pub fn run(
     Box::pin(async move {
         let endpoints = Endpoints::start(client.clone(), caches.clone());
         let watches = Watches::start(client.clone(), caches);
-        let recorder = client::Recorder::new(client.clone(), "gateway-controller", "");
+        let recorder = client::Recorder::new(client.clone(), reports::COMPONENT, "");
         let reporter = Reporter::new(client.clone(), recorder.clone());
         let orders = Orders::new(client.clone(), recorder);
         let controller = Controller {

@@ -4,10 +4,13 @@ use super::watches::Watches;
 use crate::plan::{Kind, Plan, StatusUpdate, Warning};
 use client::{Api, EventType, Recorder};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
-use k8s_openapi::api::{core::v1::ObjectReference, networking::v1::Ingress};
+use k8s_openapi::api::{
+    core::v1::{Event, ObjectReference},
+    networking::v1::Ingress,
+};
 use kube::{
     ResourceExt,
-    api::{DynamicObject, Patch, PatchParams, PostParams},
+    api::{DynamicObject, ListParams, Patch, PatchParams, PostParams},
 };
 use serde_json::{Value, json};
 use std::{collections::HashMap, time::Duration};
@@ -15,6 +18,10 @@ use tokio::time::{Instant, sleep_until};
 
 /// A warning that still applies is repeated at this interval, because events expire.
 pub const EVENT_INTERVAL: Duration = Duration::from_secs(20 * 60);
+/// The source of the events.
+pub const COMPONENT: &str = "gateway-controller";
+/// Precedes the message of a warning that has ended.
+const ENDED: &str = "No longer applies: ";
 /// Number of statuses that are written concurrently.
 const CONCURRENT_WRITES: usize = 16;
 /// Least time in which a round starts writes of statuses.
@@ -27,17 +34,22 @@ pub struct Reporter {
     warned: HashMap<(Option<String>, String), (Instant, ObjectReference)>,
     /// Start position of the next round, so that failing status updates do not block the others.
     offset: usize,
+    /// The warnings of earlier leaders were compared with the present ones.
+    has_inherited: bool,
 }
 
 impl Reporter {
     pub fn new(client: kube::Client, recorder: Recorder) -> Self {
-        Self { client, recorder, warned: HashMap::new(), offset: 0 }
+        Self { client, recorder, warned: HashMap::new(), offset: 0, has_inherited: false }
     }
 
     /// Writes statuses until the next plan may begin: changed routes must not wait for thousands of them. Returns whether all
     /// were written.
     pub async fn report(&mut self, plan: &Plan, watches: &Watches, next_plan: Instant) -> bool {
         self.warn(&plan.warnings, watches);
+        if !self.has_inherited {
+            self.has_inherited = succeeded(self.end_inherited_warnings(watches).await, "list its events");
+        }
         let client = &self.client;
         let mut writes = Vec::new();
         writes.extend(plan.new_class.iter().map(|class| create_class(client, watches, class).boxed()));
@@ -58,20 +70,47 @@ impl Reporter {
                 })
             });
         }
-        // An Ingress has no conditions, so only this shows that a warning is out of date.
-        for ((uid, message), (_, object)) in before {
-            let [namespace, name] =
-                [&object.namespace, &object.name].map(|part| part.as_deref().unwrap_or_default());
-            if watches.ingresses.get(namespace, name).is_some_and(|ingress| ingress.metadata.uid == uid) {
-                self.recorder.event(
-                    &object,
-                    EventType::Normal,
-                    "WarningEnded",
-                    format!("No longer applies: {message}"),
-                );
+        before
+            .into_iter()
+            .for_each(|((_, message), (_, object))| self.end_warning(&object, &message, watches));
+    }
+
+    async fn end_inherited_warnings(&self, watches: &Watches) -> Result<(), kube::Error> {
+        let selection =
+            ListParams::default().fields(&format!("involvedObject.kind=Ingress,source={COMPONENT}"));
+        let events = Api::<Event>::all(self.client.clone()).list(&selection).await?;
+        for (object, message) in open_warnings(&events.items) {
+            if !self.warned.contains_key(&(object.uid.clone(), message.to_owned())) {
+                self.end_warning(object, message, watches);
             }
         }
+        Ok(())
     }
+
+    /// An Ingress has no conditions, so only this event shows that a warning is out of date.
+    fn end_warning(&self, object: &ObjectReference, message: &str, watches: &Watches) {
+        let [namespace, name] =
+            [&object.namespace, &object.name].map(|part| part.as_deref().unwrap_or_default());
+        if watches.ingresses.get(namespace, name).is_some_and(|ingress| ingress.metadata.uid == object.uid) {
+            self.recorder.event(object, EventType::Normal, "WarningEnded", format!("{ENDED}{message}"));
+        }
+    }
+}
+
+/// Returns the objects and messages of the warnings that no later event has ended.
+fn open_warnings(events: &[Event]) -> impl Iterator<Item = (&ObjectReference, &str)> {
+    let mut events = Vec::from_iter(events);
+    events.sort_by_key(|event| event.resource_version().and_then(|version| version.parse::<u64>().ok()));
+    let mut open = HashMap::new();
+    for event in events {
+        let (object, message) = (&event.involved_object, event.message.as_deref().unwrap_or_default());
+        if event.type_.as_deref() == Some("Warning") {
+            open.insert((&object.uid, message), (object, message));
+        } else if let Some(ended) = message.strip_prefix(ENDED) {
+            open.remove(&(&object.uid, ended));
+        }
+    }
+    open.into_values()
 }
 
 type Write<'a> = BoxFuture<'a, Result<(), kube::Error>>;
@@ -184,5 +223,24 @@ mod tests {
                 "{objects} objects"
             );
         }
+    }
+
+    #[test]
+    fn a_warning_is_open_until_a_later_event_ends_it() {
+        let event = |(version, kind, message): (u8, &str, &str)| {
+            let metadata = json!({"resourceVersion": version.to_string()});
+            serde_json::from_value(
+                json!({"metadata": metadata, "involvedObject": {}, "type": kind, "message": message}),
+            )
+            .unwrap()
+        };
+        let events = [
+            (10, "Normal", "No longer applies: ended"),
+            (9, "Warning", "ended"),
+            (11, "Normal", "No longer applies: repeated"),
+            (12, "Warning", "repeated"),
+        ];
+        let events = events.map(event);
+        assert_eq!(Vec::from_iter(open_warnings(&events).map(|(_, message)| message)), ["repeated"]);
     }
 }

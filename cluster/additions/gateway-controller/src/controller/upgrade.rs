@@ -39,7 +39,7 @@ pub async fn run(
         tokio::task::spawn_blocking(move || upgrade::annotations(&snapshot, &lookup, &outdated)).await;
     let classes =
         classes.inspect_err(|error| tracing::error!(%error, "cannot find the hosts that namespaces share"));
-    let recorder = Recorder::new(client.clone(), "gateway-controller", "");
+    let recorder = Recorder::new(client.clone(), super::reports::COMPONENT, "");
     for (class, annotations) in classes.unwrap_or_default() {
         let kept = Kept { annotations, explanation: EXPLANATION.to_owned(), uses_status: false };
         let write = || kept.write(Api::all(client.clone()), &watches.classes, &recorder, &*class);

@@ -23,8 +23,11 @@ const RETRY_SECONDS: i64 = 600;
 /// Returns the answer for a ready pod with a container that has ended repeatedly, and a moment ago.
 pub fn restarting(snapshot: &Snapshot, pod: &Object) -> Option<Answer> {
     let status = items(&pod["status"]["containerStatuses"]).find(|status| {
-        let ended = &status["lastState"]["terminated"]["finishedAt"];
-        status["restartCount"].as_i64() > Some(1) && snapshot.is_recent(time(ended), RESTART_SECONDS)
+        let ended = &status["lastState"]["terminated"];
+        // A restart of the node says nothing about the container.
+        ended["reason"] != "ContainerStatusUnknown"
+            && status["restartCount"].as_i64() > Some(1)
+            && snapshot.is_recent(time(&ended["finishedAt"]), RESTART_SECONDS)
     })?;
     let container = Container { pod, status, label: format!("container {}", text(&status["name"])) };
     let answer = container.exit(snapshot, &status["lastState"]["terminated"], true);

@@ -72,6 +72,25 @@ fn negative(kind: &str, reason: &str) -> Value {
 }
 
 #[test]
+fn only_own_exits_put_a_running_container_in_doubt() {
+    for (reason, expected) in [("Error", "It runs again"), ("ContainerStatusUnknown", "is running and ready")]
+    {
+        let ended = json!({"exitCode": 137, "reason": reason, "finishedAt": jiff::Timestamp::now()});
+        let ready = json!([{"type": "Ready", "status": "True"}]);
+        let container = json!({"name": "c", "restartCount": 2, "lastState": {"terminated": ended}});
+        let objects = json!({
+            "/api/v1/namespaces/shop/pods/a": {
+                "metadata": {"name": "a", "namespace": "shop"}, "spec": {"nodeName": "a", "containers": []},
+                "status": {"phase": "Running", "conditions": ready, "containerStatuses": [container]},
+            },
+            "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {"conditions": ready}},
+        });
+        let found = describe("pod", objects);
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
 fn a_volume_that_prevents_a_restart_is_named() {
     let now = jiff::Timestamp::now();
     for (finished, expected) in [(-60, "cannot start again: no disk"), (60, "exited with code 137")] {

@@ -13,7 +13,7 @@ const RECORD_WORDS: usize = 32;
 const SITE_DEPTH: usize = 3;
 /// These allocate for their callers, and do not tell whose memory it is.
 const HELPERS: [&str; 14] = [
-    "__",
+    "_",
     "alloc::",
     "core::",
     "std::",

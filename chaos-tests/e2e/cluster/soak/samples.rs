@@ -20,6 +20,13 @@ const TIMED_REQUESTS: usize = 51;
 /// retained ones, and spare segments.
 const STORE_LOG: &str = "store/wal";
 const MAX_STORE_LOG_BYTES: u64 = 512 << 20;
+/// These sites of the heap grow for longer than the warm-up, so they also have limits instead of trends, in megabytes.
+const BOUNDED_SITES: [(&str, f64); 2] = [
+    // Eight bytes for each entry of that log, in a vector that doubles.
+    ("store::files::wal::locations::", 8.0),
+    // A recorder counts the repetitions of at most 4,096 events.
+    ("client::recorder::", 4.0),
+];
 /// A node records the end of its last 1,000 volumes as empty files in this directory. A month has fewer, so they are not counted.
 const KEPT_VOLUMES: &str = "local-volumes/.kept";
 /// The number of retained logs and of unused images depends on the time since their last collection. That would hide a small leak,
@@ -34,6 +41,8 @@ pub enum Measure {
     Heap,
     /// A part of the heap. Its subject names the process and the functions that have allocated it.
     Site,
+    /// One of the [`BOUNDED_SITES`], which are no part of the `Heap`.
+    Bounded,
     Threads,
     Descriptors,
     Cpu,
@@ -56,6 +65,7 @@ impl Measure {
             Self::Memory => "memory without pages of files, MB",
             Self::Heap => "live heap, MB",
             Self::Site => "live heap of a site, MB",
+            Self::Bounded => "live heap of a site with a limit, MB",
             Self::Threads => "threads",
             Self::Descriptors => "descriptors",
             Self::Cpu => "CPU time in a day, s",
@@ -148,7 +158,14 @@ fn measure_process(pid: u32, subject: &str, add: &mut impl FnMut(Measure, &str, 
 }
 
 fn measure_heap(soak: &Soak, pid: u32, subject: &str, add: &mut impl FnMut(Measure, &str, f64)) {
-    for (site, megabytes) in soak.functions.sites(pid) {
+    let mut sites = soak.functions.sites(pid);
+    for (bounded, limit) in BOUNDED_SITES {
+        let megabytes: f64 =
+            sites.extract_if(.., |site, _| site.starts_with(bounded)).map(|(_, size)| size).sum();
+        assert!(megabytes < limit, "{bounded} of {subject} has {megabytes:.1} MB");
+        add(Measure::Bounded, &format!("{subject}: {bounded}"), megabytes);
+    }
+    for (site, megabytes) in sites {
         add(Measure::Heap, subject, megabytes);
         add(Measure::Site, &format!("{subject}: {site}"), megabytes);
     }

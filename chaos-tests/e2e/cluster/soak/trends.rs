@@ -23,6 +23,7 @@ fn tolerance(measure: Measure, base: f64) -> f64 {
         Measure::Memory => (4.0, 0.1),
         Measure::Heap => (2.0, 0.0),
         Measure::Site => (1.0, 0.0),
+        Measure::Bounded => (f64::INFINITY, 0.0),
         Measure::Threads | Measure::Descriptors => (8.0, 0.0),
         Measure::Processes | Measure::Mounts => (4.0, 0.0),
         Measure::Cgroups | Measure::Rules | Measure::Interfaces => (8.0, 0.05),
@@ -58,7 +59,7 @@ pub fn report(samples: &[Sample]) -> Vec<(Measure, String)> {
         if is_leak(*measure, &values) {
             verdict = format!("GROWS: {values:.1?}");
             leaks.push(key.clone());
-        } else if matches!(measure, Measure::Memory | Measure::Heap | Measure::Site) {
+        } else if matches!(measure, Measure::Memory | Measure::Heap | Measure::Site | Measure::Bounded) {
             verdict = format!("{values:.1?}");
         }
         println!(

@@ -30,7 +30,9 @@ pub fn duration(text: &str) -> Result<Duration, InvalidValue> {
     let unit = |name: &str| if name == "d" { Some(86_400_000_000_000) } else { super::duration::unit(name) };
     let nanoseconds = super::duration::nanoseconds(text.trim(), unit).and_then(|sum| sum.try_into().ok());
     let parsed = nanoseconds.map(|sum| Duration::from_nanos(sum).min(super::duration::LONGEST));
-    parsed.ok_or_else(|| invalid("duration", text, "must be like 90s, 15m, 1h30m, 24h or 7d"))
+    parsed.ok_or_else(|| {
+        invalid("duration", text, "must be like 90s, 15m, 1h30m, 24h or 7d, and below 292 years")
+    })
 }
 
 /// Parses a number of bytes in the format of Kubernetes' quantities.

@@ -97,7 +97,10 @@ impl Store {
             Initial::InIndex(index) => contents.iter_index(index).for_each(push),
             Initial::Nothing => {}
         }
-        self.subscribers.lock().push(Arc::downgrade(&mailbox));
+        let mut subscribers = self.subscribers.lock();
+        // Changes also remove ended subscribers, but some objects never change.
+        subscribers.retain(|subscriber| subscriber.strong_count() > 0);
+        subscribers.push(Arc::downgrade(&mailbox));
         mailbox
     }
 
@@ -338,5 +341,13 @@ mod tests {
         assert!(store.list().is_empty());
         store.record(written(6));
         assert_eq!(store.list().len(), 1);
+    }
+
+    #[test]
+    fn ended_subscribers_are_forgotten_without_a_change() {
+        let store = Store::new(Vec::new(), Box::new(|_| None), None);
+        let _lasting = store.subscribe(Initial::All);
+        (0..100).for_each(|_| drop(store.subscribe(Initial::All)));
+        assert_eq!(store.subscribers.lock().len(), 2);
     }
 }

@@ -60,7 +60,7 @@ fn section(name: &str, about: &str, command: &Command, selection: &[String]) -> 
     };
     let mut rows: Vec<String> = command.get_arguments().filter(visible).map(argument_row).collect();
     if selection.iter().all(|shared| rows.contains(shared)) {
-        rows.retain(|own| !selection.contains(own));
+        rows.retain(|row| !selection.contains(row));
         text += "\nIt has the [options that select a cluster](#options-that-select-a-cluster).\n";
     }
     if !rows.is_empty() {

@@ -74,8 +74,12 @@ pub fn cluster_domain(given: Option<String>) -> Result<String> {
 
 pub fn check_tracing_endpoint(given: Option<&str>) -> Result<()> {
     let Some(url) = given else { return Ok(()) };
-    observe::trace::check_endpoint(url)
-        .map_err(|reason| anyhow::anyhow!("invalid --tracing-endpoint {url:?}: {reason}"))
+    let is_url = url.parse::<http::Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
+    ensure!(
+        is_url,
+        "invalid --tracing-endpoint {url:?}: must be the URL of an OTLP/HTTP receiver, such as http://collector:4318"
+    );
+    Ok(())
 }
 
 /// Returns the host name in lower case, as node names require.

@@ -21,11 +21,13 @@ const TIMED_REQUESTS: usize = 51;
 const STORE_LOG: &str = "store/wal";
 const MAX_STORE_LOG_BYTES: u64 = 512 << 20;
 /// These sites of the heap grow for longer than the warm-up, so they also have limits instead of trends, in megabytes.
-const BOUNDED_SITES: [(&str, f64); 2] = [
+const BOUNDED_SITES: [(&str, f64); 3] = [
     // Eight bytes for each entry of that log, in a vector that doubles.
     ("store::files::wal::locations::", 8.0),
     // A recorder counts the repetitions of at most 4,096 events.
     ("client::recorder::", 4.0),
+    // The scheduler keeps the numbers of matching pods for at most 4,096 selectors.
+    ("scheduler::state::pods::PodTable::count", 6.0),
 ];
 /// A node records the end of its last 1,000 volumes as empty files in this directory. A month has fewer, so they are not counted.
 const KEPT_VOLUMES: &str = "local-volumes/.kept";

@@ -20,12 +20,6 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exporter of this process, and the number of requests per million that begin a trace.
 static TRACER: OnceLock<(BatchSpanProcessor, u32)> = OnceLock::new();
 
-/// Returns the reason why [`start`] would refuse `endpoint`.
-pub fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
-    let is_url = reqwest::Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-    is_url.then_some(()).ok_or("must be the URL of an OTLP/HTTP receiver, such as http://collector:4318")
-}
-
 /// Turns tracing on. Spans are sent by a thread of their own; those that do not fit into its queue are dropped.
 ///
 /// # Errors
@@ -36,7 +30,6 @@ pub fn start(
     instance: &str,
     rate_per_million: u32,
 ) -> Result<(), String> {
-    check_endpoint(endpoint)?;
     let url = format!("{}/v1/traces", endpoint.trim_end_matches('/').trim_end_matches("/v1/traces"));
     let tls = https::config_with_roots(https::Roots::machine());
     let builder = https::builder(tls.with_no_client_auth()).map_err(|error| error.to_string())?;

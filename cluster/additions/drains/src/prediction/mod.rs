@@ -1,7 +1,8 @@
 //! Predicts a drain: cordons a node in a [`Simulator`], evicts its pods as far as [`rules::eviction`] allows, and schedules their
 //! replacements one after the other. Pure.
 //!
-//! A replacement is a copy of its pod with the same name and uid, and with the requirements of its controller's next pod. It is assumed to become ready if the pod is ready.
+//! A replacement is a copy of its pod with the same name and uid, and with the requirements of its controller's next pod. It is assumed
+//! to become ready if the pod is ready.
 //!
 //! `objects` has the input of the eviction rules; `obstacles` says why a pod stays; `owners` has the controllers; `replacement`
 //! builds and places a replacement; `remarks` names the data that a pod loses; `moves` takes local volumes along;

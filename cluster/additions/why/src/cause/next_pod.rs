@@ -16,7 +16,7 @@ use crate::kinds::{
     RUNTIME_CLASS, SERVICE_ACCOUNT, VOLUME, WEBHOOKS,
 };
 use crate::object::{Object, items, text};
-use crate::snapshot::{Read, Snapshot};
+use crate::snapshot::{DryRun, Read, Snapshot};
 
 pub const CHECKED: &str =
     "what its next pod needs: account, classes, ConfigMaps, Secrets, claims, admission and a node";
@@ -40,16 +40,16 @@ pub fn examine(snapshot: &Snapshot, owner: &Object, template: &Value, pods: &[&O
     let predecessor = pods.first().map(|pod| &***pod);
     // A real cluster is spared the dry run if it has nothing that could refuse or change the pod.
     let dry_run = match !snapshot.is_copy && has_gates(snapshot, owner.namespace()) == Ok(false) {
-        true => Ok(Ok(None)),
+        true => Ok(DryRun::default()),
         false => snapshot.dry_run(owner.namespace(), &new_pod(owner, template, predecessor)),
     };
-    let admitted = if let Ok(Ok(Some(pod))) = dry_run { &pod["spec"] } else { spec };
+    let admitted = dry_run.as_ref().ok().and_then(|outcome| outcome.admitted).unwrap_or(spec);
     // Quotas come last, and a replacement gets the share of its predecessor.
     let lasts = |message: &&str| {
         predecessor.and_then(|pod| shares(pod, message)).is_none_or(|all| !all.iter().all(Share::fits))
     };
     let others = [
-        dry_run.map(|outcome| outcome.err().filter(lasts).map(|message| refused(snapshot, owner, message))),
+        dry_run.map(|outcome| outcome.refusal.filter(lasts).map(|message| refused(snapshot, owner, message))),
         placement(snapshot, owner, admitted, pods),
         configuration::pull_secrets(snapshot, owner, spec),
     ];
@@ -60,13 +60,15 @@ pub fn examine(snapshot: &Snapshot, owner: &Object, template: &Value, pods: &[&O
 pub fn replacement(snapshot: &Snapshot, owner: &Object, pod: &Value) -> (Option<Answer>, Option<PodSpec>) {
     let template = &owner["spec"]["template"];
     let dry_run = snapshot.dry_run(owner.namespace(), &new_pod(owner, template, Some(pod)));
-    let admitted = if let Ok(Ok(Some(pod))) = dry_run { owner.decode_part(&pod["spec"]).ok() } else { None };
+    let admitted = dry_run.as_ref().ok().and_then(|outcome| owner.decode_part(outcome.admitted?).ok());
     let refusal = match dry_run {
         Err(_) if has_gates(snapshot, owner.namespace()) == Ok(false) => Ok(None),
         // The prediction counts a copy of the pod in the quotas, and so misses only a replacement that needs more.
         other => other.map(|outcome| {
             let is_counted = |share: &Share| share.fits() || share.requested <= share.freed;
-            outcome.err().filter(|message| shares(pod, message).is_none_or(|all| !all.iter().all(is_counted)))
+            outcome
+                .refusal
+                .filter(|message| shares(pod, message).is_none_or(|all| !all.iter().all(is_counted)))
         }),
     };
     let checks = [

@@ -58,6 +58,13 @@ enum Response {
     Nothing,
 }
 
+#[derive(Default)]
+pub struct DryRun<'a> {
+    /// The spec of the pod as it would be stored.
+    pub admitted: Option<&'a Value>,
+    pub refusal: Option<&'a str>,
+}
+
 pub struct Snapshot {
     pub now: Timestamp,
     /// The namespace in question; empty for the whole cluster.
@@ -125,13 +132,11 @@ impl Snapshot {
         Ok(self.ask(Request::Log(path))?.text().unwrap_or_default())
     }
 
-    /// Returns a new pod as admission would store it, or the message with which admission refuses it.
-    pub fn dry_run(&self, namespace: &str, pod: &Value) -> Read<Result<Option<&Value>, &str>> {
-        Ok(match self.ask(Request::DryRun { namespace: namespace.to_owned(), pod: pod.to_string() })? {
-            Response::Text(refusal) => Err(refusal),
-            Response::Document(admitted) => Ok(Some(admitted)),
-            _ => Ok(None),
-        })
+    /// Asks admission about a new pod.
+    pub fn dry_run(&self, namespace: &str, pod: &Value) -> Read<DryRun<'_>> {
+        let response = self.ask(Request::DryRun { namespace: namespace.to_owned(), pod: pod.to_string() })?;
+        let admitted = if let Response::Document(pod) = response { Some(&pod["spec"]) } else { None };
+        Ok(DryRun { admitted, refusal: response.text() })
     }
 
     /// Returns the newest event of an object that `matches`. Events only add details, so `None` also if they cannot be read.

@@ -9,6 +9,10 @@ use super::samples::{Measure, Sample};
 
 /// The table leaves out the sites of the heap that grow by less than this many megabytes.
 const SHOWN_GROWTH: f64 = 0.15;
+/// Leaked blocks stay in the sample of the heap, so they have no noise. A site that grows by this many megabytes is a leak unless it
+/// also falls, by more than two sampled blocks.
+const STEADY_GROWTH: f64 = 0.3;
+const STEADY_NOISE: f64 = 0.07;
 
 /// Returns the growth during all days, and the lowest value of their first half.
 fn growth(values: &[f64]) -> (f64, f64) {
@@ -22,7 +26,8 @@ fn tolerance(measure: Measure, base: f64) -> f64 {
     let (amount, share): (f64, f64) = match measure {
         Measure::Memory => (4.0, 0.1),
         Measure::Heap => (2.0, 0.0),
-        Measure::Site => (1.0, 0.0),
+        // The store's history of the last minutes is in several sites, among which it shifts.
+        Measure::Site => (1.0, 0.6),
         Measure::Bounded => (f64::INFINITY, 0.0),
         Measure::Threads | Measure::Descriptors => (8.0, 0.0),
         Measure::Processes | Measure::Mounts => (4.0, 0.0),
@@ -37,7 +42,8 @@ fn tolerance(measure: Measure, base: f64) -> f64 {
 
 fn is_leak(measure: Measure, values: &[f64]) -> bool {
     let (growth, base) = growth(values);
-    growth > tolerance(measure, base)
+    let never_falls = || values.is_sorted_by(|earlier, later| *later >= earlier - STEADY_NOISE);
+    growth > tolerance(measure, base) || (measure == Measure::Site && growth > STEADY_GROWTH && never_falls())
 }
 
 /// Prints the table of slopes, and returns the measurements that grow.
@@ -82,5 +88,12 @@ pub fn only_lasting_growth_is_a_leak() {
         ("a small step", series(|day| 100 + 2 * (day / 10)), false),
     ] {
         assert_eq!(is_leak(Measure::Descriptors, &values), expected, "{name}");
+    }
+    for (name, kilobytes, expected) in [
+        ("a slow leak", series(|day| 400 + 20 * day), true),
+        ("the same rise within noise", series(|day| 400 + 20 * day + 200 * (day % 2)), false),
+    ] {
+        let megabytes = Vec::from_iter(kilobytes.iter().map(|size| size / 1e3));
+        assert_eq!(is_leak(Measure::Site, &megabytes), expected, "{name}");
     }
 }

@@ -27,26 +27,22 @@ pub fn invalid_arguments(cluster: &Cluster) {
     missing_cgroups();
 }
 
-/// Only a new node is refused. The others get as far as the next error, an invalid tracing endpoint.
+/// Only a new node is refused. The others get as far as the next error, a file in place of the runtime's directory.
 fn missing_cgroups() {
     for (has_run, is_allowed) in [(false, false), (false, true), (true, false)] {
         let dir = tempfile::tempdir().expect("a directory");
         if has_run {
             std::fs::create_dir(dir.path().join("pods")).expect("a directory");
         }
+        std::fs::write(dir.path().join("runtime"), "").expect("a file");
         let script = r#"while umount -l /sys/fs/cgroup 2>/dev/null; do :; done; exec "$0" agent "$@""#;
         let mut agent = std::process::Command::new("unshare");
         agent.args(["--mount", "--propagation=private", "sh", "-c", script]).arg(program().get_program());
-        agent.args([
-            "--name=x",
-            "--node-ip=192.0.2.7",
-            "--join=https://127.0.0.1:1",
-            "--tracing-endpoint=no URL",
-        ]);
+        agent.args(["--name=x", "--node-ip=192.0.2.7", "--join=https://127.0.0.1:1"]);
         agent.arg(format!("--allow-missing-cgroups={is_allowed}")).arg("--data-dir").arg(dir.path());
         let output = text(&agent.output().expect("the program runs"));
         assert!(output.contains("cgroup_enable=memory"), "{output}");
-        assert_eq!(output.contains("--tracing-endpoint"), has_run || is_allowed, "{output}");
+        assert_eq!(output.contains("/runtime"), has_run || is_allowed, "{output}");
     }
 }
 

@@ -428,3 +428,20 @@ fn rows_are_lost_only_with_a_cause_and_a_message() {
         );
     }
 }
+
+#[test]
+fn a_restore_that_ends_an_undo_excuses_only_the_losses_of_a_full_disk() {
+    let runs = [
+        Run { synced: 7, ..run("shop-1-0", "node-1", 1.0, Some(21.0)) },
+        Run {
+            found: Some(Volume { owner: String::new(), count: 0 }),
+            ..run("shop-1-0", "node-1", 24.0, None)
+        },
+    ];
+    let rounds = [round("undo-namespace", Observation::Unfinished("cannot undo".into()))];
+    for (kind, is_allowed) in [("fill-disk", true), ("kill-agent", false)] {
+        let faults = [(kind, "node-1", 20, 22), ("restore", "", 28, 32)];
+        let found = violated_with(&faults, &runs, &Writes::default(), &[], &rounds);
+        assert_eq!(found.is_empty(), is_allowed, "{kind}: {found:?}");
+    }
+}

@@ -76,8 +76,18 @@ fn may_lose_rows(history: &History<'_>, run: &Run) -> bool {
 
 /// Returns whether a fault may have kept the namespace of this round from coming back whole.
 fn may_be_incomplete(bounds: &Bounds<'_>, round: &Round) -> bool {
-    let Observation::Restored { is_admitted, .. } = round.observation else { return false };
     let during = |times: Times| times.overlaps(round.from, round.to);
+    let is_admitted = match round.observation {
+        Observation::Restored { is_admitted, .. } => is_admitted,
+        // A round that a restore has ended does not record whether the user had accepted an empty volume.
+        Observation::Unfinished(_)
+            if round.rule == "undo-namespace"
+                && during(bounds.anywhere(&[Restored]).longer(RECORD_DELAY)) =>
+        {
+            true
+        }
+        _ => return false,
+    };
     during(unrecorded(bounds))
         || (is_admitted && during(bounds.anywhere(&[DiskFull, NodeDeleted]).longer(RECOVERY)))
 }

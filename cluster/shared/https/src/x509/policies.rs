@@ -51,8 +51,8 @@ pub(super) fn check(path: &[&X509Certificate<'_>]) -> Result<(), CertificateErro
         let constraints = certificate.policy_constraints().map_err(|_| CertificateError::BadEncoding)?;
         let constraints = constraints.map(|extension| extension.value);
         for (count, limit) in [
-            (&mut until_required, constraints.and_then(|own| own.require_explicit_policy)),
-            (&mut until_unmapped, constraints.and_then(|own| own.inhibit_policy_mapping)),
+            (&mut until_required, constraints.and_then(|limits| limits.require_explicit_policy)),
+            (&mut until_unmapped, constraints.and_then(|limits| limits.inhibit_policy_mapping)),
             (&mut until_explicit, Some(inhibits_any)),
         ] {
             *count = count.saturating_sub(u32::from(!is_renewed_ca)).min(limit.unwrap_or(u32::MAX));

@@ -29,6 +29,9 @@ mod connection;
 mod control_plane;
 mod envtest;
 mod gateway;
+#[path = "../../src/support/heap_profile.rs"]
+#[allow(dead_code, reason = "only servers and agents start a profile")]
+mod heap_profile;
 mod idle;
 mod lab;
 mod local;

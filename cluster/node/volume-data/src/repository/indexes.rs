@@ -59,7 +59,7 @@ pub(super) fn adopt_new_packs(session: &Session, repository: &Opened) -> io::Res
 pub(super) fn unindexed_packs(session: &Session, repository: &Opened) -> io::Result<HashMap<Id, u32>> {
     let mut unindexed = session.pack_sizes()?;
     visit_all(repository, &mut |_, index| {
-        for pack in index.packs.iter().chain(&index.packs_to_delete) {
+        for pack in index.packs.iter().chain(&index.packs_to_delete).chain(&index.packs_to_recover) {
             unindexed.remove(&pack.id);
         }
         Ok(())
@@ -110,8 +110,8 @@ pub(super) fn verify(repository: &Opened, is_earlier: &dyn Fn(&str) -> bool) -> 
 
 #[derive(Debug, thiserror::Error)]
 enum IndexError {
-    #[error("the index of the new backup marks packs for deletion")]
-    DeletesPacks,
+    #[error("the index of the new backup marks packs for deletion or recovery")]
+    MarksPacks,
     #[error("the index of the new backup redefines the stored pack {0}")]
     RedefinedPack(PackId),
     #[error("the index of the new backup redefines the stored blob {0}")]
@@ -136,8 +136,8 @@ struct Listed {
 
 impl Listed {
     fn add_index(&mut self, index: &IndexFile, age: Age) -> Result<(), IndexError> {
-        if age == Age::New && !index.packs_to_delete.is_empty() {
-            return Err(IndexError::DeletesPacks);
+        if age == Age::New && index.len() > index.packs.len() {
+            return Err(IndexError::MarksPacks);
         }
         index.packs.iter().try_for_each(|pack| self.add_pack(pack, age))
     }
@@ -157,5 +157,23 @@ impl Listed {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pruning takes blobs from marked packs, which no check has compared with the stored ones.
+    #[test]
+    fn only_an_earlier_index_may_mark_packs() {
+        let marked = || vec![IndexPack::default()];
+        for index in [
+            IndexFile { packs_to_delete: marked(), ..IndexFile::default() },
+            IndexFile { packs_to_recover: marked(), ..IndexFile::default() },
+        ] {
+            assert!(matches!(Listed::default().add_index(&index, Age::New), Err(IndexError::MarksPacks)));
+            Listed::default().add_index(&index, Age::Earlier).unwrap();
+        }
     }
 }

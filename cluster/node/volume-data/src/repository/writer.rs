@@ -67,7 +67,9 @@ impl<'a> Writer<'a> {
 
     /// Adds a stored pack to the index.
     pub fn index(&mut self, pack: Id, blobs: Vec<IndexBlob>) -> io::Result<()> {
-        self.unindexed.push(IndexPack { id: pack.into(), blobs, ..IndexPack::default() });
+        let mut entry = IndexPack::default();
+        (entry.id, entry.blobs) = (pack.into(), blobs);
+        self.unindexed.push(entry);
         let blobs: usize = self.unindexed.iter().map(|pack| pack.blobs.len()).sum();
         if blobs >= MAX_BLOBS { self.store_index() } else { Ok(()) }
     }

@@ -1,29 +1,32 @@
 # shellcheck shell=bash
 # Keeps the result of each step of .ci/release with its commit and sources, so that a later run continues. It needs steps.sh.
 
-# Prints the commit. It has a mark if the steps would test something else: changed files, or given release files.
-current_commit() {
-    local mark=
-    [ -z "$(git status --porcelain)${TRIREME_DIST:-}" ] || mark=-modified
-    echo "$(git rev-parse --short=12 HEAD)$mark"
-}
-
-results_dir=${XDG_STATE_HOME:-$HOME/.local/state}/trireme-release
 # A row for each run of a step: step, commit, "passed" or "FAILED", wall seconds, CPU seconds, hash of its sources.
-results=$results_dir/results
-commit=$(current_commit)
-mkdir -p "$results_dir/$commit"
+# It is in the repository, because the steps take many hours, and some need another machine.
+results=.ci/release-results
+# The output of the steps, and the release files.
+output_dir=${XDG_STATE_HOME:-$HOME/.local/state}/trireme-release
+mkdir -p "$output_dir"
 touch "$results"
 
+# Succeeds if the steps would test something else than the commit: changed files, or given release files.
+is_modified() {
+    [ -n "$(git status --porcelain -- ":!$results")${TRIREME_DIST:-}" ]
+}
+
 # Usage: sources_of STEP
-# Prints a hash of what the step depends on in this commit. That excludes the manual, and the functions of other steps.
+# Prints a hash of what the step depends on in this commit: the files that .ci/release-sources gives it, and all functions
+# but those of other steps.
 sources_of() {
-    local unrelated='\.md$|^docs/|^\.ci/release$' function
-    case $1 in
-        files | conformance) unrelated+='|^chaos-tests/|^cluster/[^/]+/[^/]+/tests/' ;;
-    esac
+    local function
     {
-        git ls-tree -r "${commit%-modified}" | unrelated=$unrelated awk -F '\t' '$2 !~ ENVIRON["unrelated"]'
+        git ls-tree -r HEAD | awk -v step="$1" '
+            FILENAME != "-" { if (/^[^#]/) { paths[++rows] = $1; is_negated = sub(/^!/, "", $2); is_used[rows] = is_negated != (step ~ "^(" $2 ")$") }; next }
+            {
+                path = substr($0, index($0, "\t") + 1)
+                for (row = 1; row <= rows && path !~ paths[row]; row++) {}
+                if (row > rows || is_used[row]) print
+            }' .ci/release-sources -
         # A step such as machine-arm64 calls the one with which its name begins.
         for function in $(compgen -A function); do
             [[ $function == step_* && step_${1//-/_}_ != "$function"_* ]] || declare -f "$function"
@@ -33,10 +36,9 @@ sources_of() {
 }
 
 # Usage: result_of STEP
-# Prints the last result with the same sources. Results with the mark never count, because the files may have changed again.
+# Prints the last result with the same sources.
 result_of() {
-    [[ $commit == *-modified ]] ||
-        awk -v step="$1" -v sources="$(sources_of "$1")" '$1 == step && $6 == sources && $2 !~ /-modified/ { last = $3 } END { print last }' "$results"
+    is_modified || awk -v step="$1" -v sources="$(sources_of "$1")" '$1 == step && $6 == sources { last = $3 } END { print last }' "$results"
 }
 
 # Usage: remaining_steps STEP...
@@ -51,17 +53,23 @@ remaining_steps() {
 }
 
 # Usage: run_and_record STEP
-# Runs the function step_STEP. A step that is interrupted has no result.
+# Runs the function step_STEP. Its result replaces those for other sources. There is none if the step is interrupted, or if
+# its sources are not those of a commit.
 run_and_record() {
-    local outcome=passed tested log=$results_dir/$commit/$1.log
+    local outcome=passed log=$output_dir/$1.log commit sources=
     echo "+ $1"
-    tested=$(current_commit)
+    commit=$(git rev-parse --short=12 HEAD)
+    is_modified || sources=$(sources_of "$1")
     # This shell opens the log, because a short step can end before `tee` has started.
     measure "step_${1//-/_}" 4>"$log.running" > >(tee /dev/fd/4) 2>&1 4>&-
     mv "$log.running" "$log"
-    [ "$(current_commit)" = "$tested" ] || tested=${tested%-modified}-modified
     [ "${status:?}" -eq 0 ] || outcome=FAILED
-    echo "$1 $tested $outcome ${wall:?} ${cpu:?} $(sources_of "$1")" >>"$results"
+    if is_modified || [ "$(sources_of "$1")" != "$sources" ]; then
+        echo "$1: $outcome, but not recorded: the checkout has changed, or TRIREME_DIST is set"
+        return
+    fi
+    sed -i "/^$1 /{/ $sources\$/!d}" "$results"
+    echo "$1 $commit $outcome ${wall:?} ${cpu:?} $sources" >>"$results"
 }
 
 # Usage: print_results STEP...
@@ -69,19 +77,18 @@ run_and_record() {
 print_results() {
     local name sources=" "
     for name in "$@"; do
-        [[ $commit == *-modified ]] || sources+="$name=$(sources_of "$name") "
+        is_modified || sources+="$name=$(sources_of "$name") "
     done
-    awk -v steps="$*" -v commit="$commit" -v sources="$sources" '
-        { is_valid = $2 !~ /-modified/ && index(sources, " " $1 "=" $6 " ") }
-        is_valid || !($1 in current) { last[$1] = $0 }
-        is_valid { current[$1] }
+    awk -v steps="$*" -v commit="$(git rev-parse --short=12 HEAD)$(! is_modified || echo -modified)" -v sources="$sources" '
+        { last[$1] = $0 }
+        index(sources, " " $1 "=" $6 " ") { current[$1] }
         END {
-            format = "%-14s %-22s %-16s %8s %8s\n"
+            format = "%-14s %-13s %-16s %8s %8s\n"
             printf format, "step", "commit", "result", "wall", "CPU"
             count = split(steps, names, " ")
             for (i = 1; i <= count; i++) {
                 if (split(last[names[i]], row, " ") == 0) {
-                    printf "%-14s %-22s %s\n", names[i], "", "not run"
+                    printf "%-14s %-13s %s\n", names[i], "", "not run"
                     continue
                 }
                 printf format, row[1], row[2], row[3] (row[1] in current ? "" : ", outdated"), minutes(row[4]), minutes(row[5])
@@ -91,5 +98,5 @@ print_results() {
             printf "%d of %d steps have passed with the sources of %s.\n", passed, count, commit
         }
         function minutes(seconds) { return sprintf("%.1f min", seconds / 60) }' "$results"
-    echo "The output of each step is in $results_dir/COMMIT."
+    echo "The output of each step is in $output_dir."
 }

@@ -28,7 +28,9 @@ fn shell(dir: &Path, script: &str) -> Command {
 #[test]
 fn only_steps_that_have_passed_with_the_same_sources_are_skipped() {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir(dir.path().join("repository")).unwrap();
+    std::fs::create_dir_all(dir.path().join("repository/.ci")).unwrap();
+    let sources = "# comment\n[.]md$|^docs/|^[.]ci/release  none\n^tests/two  two\n^tests/  !two|th.*\n";
+    std::fs::write(dir.path().join("repository/.ci/release-sources"), sources).unwrap();
     let commit = "git add . && git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false commit -q --allow-empty -m test";
     for (change, ran, table) in [
         (&*format!("git init -q && {commit} && touch ../fail ../stop"), "one two last", ""),
@@ -41,6 +43,10 @@ fn only_steps_that_have_passed_with_the_same_sources_are_skipped() {
             "two",
             "3 of 3 steps have passed",
         ),
+        (&format!("mkdir tests && touch tests/two && {commit}"), "two", "3 of 3 steps have passed"),
+        (&format!("touch tests/other && {commit}"), "one", "3 of 3 steps have passed"),
+        // Another machine has only the repository.
+        (&format!("{commit} && rm -r ../trireme-release"), "", "3 of 3 steps have passed"),
         (&format!("touch a.rs && {commit}"), "one two last", "3 of 3 steps have passed"),
         (&format!("touch b.rs && {commit} && touch ../edit"), "one two last", "0 of 3 steps have passed"),
         ("true", "one two last", "0 of 3 steps have passed"),
@@ -51,9 +57,6 @@ fn only_steps_that_have_passed_with_the_same_sources_are_skipped() {
         let steps = std::fs::read_to_string(dir.path().join("ran")).unwrap();
         assert_eq!(steps.trim().replace('\n', " "), ran, "{change}: {output:?}");
         assert!(String::from_utf8_lossy(&output.stdout).contains(table), "{change}: {output:?}");
-        run(&mut shell(
-            dir.path(),
-            "for log in ../trireme-release/*/one.log; do grep -qx output $log || exit; done",
-        ));
+        run(&mut shell(dir.path(), "! grep -qx one ../ran || grep -qx output ../trireme-release/one.log"));
     }
 }

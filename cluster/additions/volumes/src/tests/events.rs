@@ -72,6 +72,7 @@ impl User {
             saved: None,
             is_mounted: true,
             has_doubts: false,
+            is_copy_of_directory: false,
             were_servers_restored: false,
             failing: Default::default(),
         };

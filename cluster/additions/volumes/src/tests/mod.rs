@@ -38,7 +38,7 @@ const STORIES: [&[Event]; 21] = [
     &[BackUp, Write, Move, LoseNode, Recover],
     &[BackUp, CutOffNode, RestoreNewest, StartNodes],
     &[BackUp, Write, BackUp, Write, RollBack, RollBack, RestoreKept],
-    &[BackUp, Write, Recreate],
+    &[BackUp, Write, Recreate, LoseNode, Recover],
     &[BackUp, Write, BackUp, Write, BackUp, FillTarget, KeepOnlyLast, Write, BackUp, BackUp],
     &[AddCache, BackUp, CutOffNode, Recover, DropCache, StartNodes],
     &[BackUp, KeepOnlyLast, Write, InterruptPruning, Write, BackUp],

@@ -30,6 +30,8 @@ pub struct User {
     /// Something has happened after which the servers may be in doubt, and refuse.
     pub has_doubts: bool,
     pub were_servers_restored: bool,
+    /// The claim was created from the directory of a deleted one, whose backups it gets only by their IDs.
+    pub is_copy_of_directory: bool,
     /// The servers whose last backup has failed.
     pub failing: BTreeSet<String>,
 }
@@ -208,7 +210,10 @@ impl User {
         let node = self.node();
         let do_others_answer =
             self.world.machines.lock().silent.iter().all(|other| Some(other) == node.as_ref());
-        let has_succeeded = self.restore("--all", &expected).await?;
+        let mut has_succeeded = self.restore("--all", &expected).await?;
+        if let Some(backup) = self.needed_backup_of_earlier_claim() {
+            has_succeeded = self.restore(&format!("--all --backup {}", backup.id), &expected).await?;
+        }
         for (claim, newest) in claims.iter().zip(newest) {
             let is_excused = !self.is_calm() || !do_others_answer || newest.is_none();
             check(is_excused || self.is_in_order(claim), || {
@@ -216,6 +221,15 @@ impl User {
             })?;
         }
         Ok(has_succeeded)
+    }
+
+    /// Returns the backup with the newest data of a lost claim, if that is never the default.
+    fn needed_backup_of_earlier_claim(&self) -> Option<Backup> {
+        if !self.is_copy_of_directory || self.is_in_order(DATA) || !self.backups().is_empty() {
+            return None;
+        }
+        let newest = self.judge.newest(DATA, &self.everything())?;
+        self.judge.stored(DATA, &self.targets()).into_iter().rfind(|backup| backup.write == newest)
     }
 
     /// Restores in place without naming anything. That gives up the present data, if there is any.
@@ -271,8 +285,11 @@ impl User {
 
     /// Creates the deleted claim again, with its data or else without.
     pub async fn recreate(&mut self) -> Result<bool, Breach> {
-        let expected = Expected::AtLeast(self.judge.newest(DATA, &self.everything()));
-        let is_done = self.restore("data --to data", &[(DATA, expected)]).await?;
+        let files = self.everything();
+        let newest = self.judge.newest(DATA, &files);
+        let is_in_directory = self.judge.copies(DATA, &files).iter().any(|(write, _)| Some(*write) == newest);
+        let is_done = self.restore("data --to data", &[(DATA, Expected::AtLeast(newest))]).await?;
+        self.is_copy_of_directory = is_done && is_in_directory;
         if !is_done {
             self.create_claim(DATA).await;
         }

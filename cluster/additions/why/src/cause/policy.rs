@@ -206,7 +206,9 @@ fn peer_of<'s>(snapshot: &'s Snapshot, policy: &Object, peer: &Value) -> Read<Pe
     }
     let help = format!("Correct the labels, or remove that peer: {}", policy.kubectl("edit", ""));
     let answer = Answer::unknown(policy, format!("has a peer that matches no pod: {peer}"), help);
-    Ok(Peer::Missing(labels::with_nearest(answer, snapshot, policy, &selector["matchLabels"]).into()))
+    let with_hint =
+        if namespaces.contains(&policy.namespace()) { labels::with_candidates } else { labels::with_nearest };
+    Ok(Peer::Missing(with_hint(answer, snapshot, policy, &selector["matchLabels"]).into()))
 }
 
 /// Returns whether a selector has a label in the domain of an installed API, such as `longhorn.io/component`. Operators create such

@@ -220,6 +220,17 @@ fn a_spoiled_field_on_the_way_of_a_request_is_named() {
 }
 
 #[test]
+fn a_peer_without_pods_names_a_workload_that_has_lost_its_label() {
+    let mut cluster = Cluster::new();
+    let template = json!({"metadata": {"labels": {"app": "client"}}, "spec": {"containers": []}});
+    let client = json!({"spec": {"replicas": 0, "template": template}});
+    cluster.add("/apis/apps/v1/namespaces/shop/deployments/client", client);
+    let peers = json!([{"namespaceSelector": {}}, {"podSelector": {"matchLabels": {"access": "web"}}}]);
+    cluster.set("networkpolicies/open", "/spec/ingress/0/from", peers);
+    cluster.expect(Unknown, "The pods of deployment/client have app=client");
+}
+
+#[test]
 fn a_policy_may_name_pods_that_an_operator_creates_on_demand() {
     let exists = json!({"matchExpressions": [{"key": "longhorn.io/job-task", "operator": "Exists"}]});
     for (selector, verdict) in [

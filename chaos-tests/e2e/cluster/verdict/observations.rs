@@ -14,6 +14,8 @@ use super::requests;
 
 /// Time for pods to start, and for requests to succeed again.
 const SECONDS: u64 = 20;
+/// More than a server frees by giving up its reserves.
+const MIN_FREE_BYTES: u64 = 48 << 20;
 
 /// Waits until a new application serves, and does what its owner does on the first day: a run of each CronJob, and a backup with a trial restore.
 pub fn commission(lab: &Lab, application: &Application) -> Result<()> {
@@ -179,6 +181,16 @@ pub fn request_servers(lab: &Lab) -> Result<()> {
         let result =
             lab.ask_server(server, &write).and_then(|_| lab.ask_server(server, &["get", "--raw", path]));
         result.with_context(|| format!("request to {server}"))?;
+    }
+    Ok(())
+}
+
+/// Looks at the servers' disks, as with `df`. A server answers for a while from its reserves, so no request shows a full one.
+pub fn servers_have_space(lab: &Lab) -> Result<()> {
+    for server in SERVERS {
+        let disk = rustix::fs::statvfs(lab.cluster().host_dir(server))?;
+        let free_bytes = disk.f_bavail * disk.f_frsize;
+        ensure!(free_bytes >= MIN_FREE_BYTES, "the disk of {server} has {free_bytes} free bytes");
     }
     Ok(())
 }

@@ -189,7 +189,11 @@ impl Subject<'_> {
             observations::disturb_nodes(self.lab)?;
         }
         self.for_each(observations::disturb)?;
-        if self.namespace.is_none() { observations::back_up_and_restore_cluster(self.lab) } else { Ok(()) }
+        if self.namespace.is_none() {
+            observations::back_up_and_restore_cluster(self.lab)?;
+            observations::servers_have_space(self.lab)?;
+        }
+        Ok(())
     }
 
     /// Observes all applications at the same time.

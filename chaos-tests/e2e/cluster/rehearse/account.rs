@@ -23,6 +23,7 @@ pub fn every_change_is_judged() {
     harmful_changes(original);
     untried_changes(original);
     accepted_changes(original);
+    immutable_secrets(original);
 }
 
 fn rehearse(original: &Original, script: &str) -> Rehearsal {
@@ -148,4 +149,14 @@ fn accepted_changes(original: &Original) {
         rehearsal.status == Some(3) && unjudged.contains("dnsPolicy") && !unjudged.contains("image"),
         "{rehearsal:?}"
     );
+}
+
+/// The copy of a Secret with placeholders is never immutable.
+fn immutable_secrets(original: &Original) {
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "fixed"}, "immutable": true, "data": {"a": "Yg=="}});
+    let apply = format!("echo '{secret}' | kubectl apply --validate=false -f -");
+    original.sh(&apply);
+    let script = format!(r#"{apply}; kubectl patch secret login -p '{{"immutable": true}}'"#);
+    let rehearsal = rehearse(original, &script);
+    assert_eq!(changes(&rehearsal), ["changed Secret login unjudged"], "{rehearsal:?}");
 }

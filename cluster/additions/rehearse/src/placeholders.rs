@@ -57,8 +57,10 @@ fn restore_values(changes: &mut Changes, unread: &Unread) {
                 None => _ = changes.unknown_values.insert((name.clone(), field.clone())),
             }
         }
-        // The copy lacks most annotations, and `immutable`.
-        api::json::copy(&new, &mut old, "immutable");
+        // The copy lacks most annotations, and `immutable`. Unless the original has it too, setting it is a change.
+        if new["immutable"].as_bool() == unread.immutable.get(&name).copied() {
+            api::json::copy(&new, &mut old, "immutable");
+        }
         if let Some(applied) = get(&new, "metadata.annotations").get(api::well_known::LAST_APPLIED_ANNOTATION)
         {
             old["metadata"]["annotations"][api::well_known::LAST_APPLIED_ANNOTATION] = applied.clone();

@@ -57,6 +57,8 @@ pub struct Unread {
     pub keys: BTreeSet<Name>,
     /// Known values of those Secrets in Base64, by key. They stay in memory.
     known_values: BTreeMap<Name, BTreeMap<String, String>>,
+    /// The field `immutable` of those Secrets, where it is known to be set.
+    pub immutable: BTreeMap<Name, bool>,
 }
 
 impl Unread {

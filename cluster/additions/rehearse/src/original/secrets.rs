@@ -57,6 +57,9 @@ fn remove_from(secret: &mut Value, manifest: Option<&Value>, unread: &mut Unread
             api::json::copy(manifest, secret, "immutable");
         }
         _ => {
+            let sources = [Some(&*secret), applied.as_ref(), manifest].into_iter().flatten();
+            let is_immutable = sources.filter_map(|source| source["immutable"].as_bool()).max();
+            unread.immutable.extend(is_immutable.map(|is_immutable| (name.clone(), is_immutable)));
             // With other values, it would refuse an unchanged manifest.
             api::json::remove(secret, "immutable");
             unread.values.insert(name.clone());
@@ -203,8 +206,8 @@ mod tests {
             let b = if b.is_empty() { &placeholder(&Name::from_object(&secret), "b") } else { b };
             assert_eq!((text(&secret, "data.a"), text(&secret, "data.b")), (VALUE, b), "{secret}");
             assert_eq!(
-                (unread.values.is_empty(), secret["immutable"] == true),
-                (is_whole, is_whole),
+                (unread.values.is_empty(), secret["immutable"] == true, unread.immutable.is_empty()),
+                (is_whole, is_whole, is_whole),
                 "{secret}"
             );
         }

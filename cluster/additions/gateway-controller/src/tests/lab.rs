@@ -33,8 +33,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Added to the ports of listeners: the results are unprivileged, and below the range that the kernel assigns.
-pub const PORT_OFFSET: u16 = 21_000;
+/// Added to the ports of listeners: the results are unprivileged, and below those that other tests or the kernel choose.
+pub const PORT_OFFSET: u16 = 11_000;
 
 /// Returns a loopback address for one proxy, so that all can use the same ports.
 pub fn own_address() -> IpAddr {

@@ -25,7 +25,7 @@ use crate::config::{ADMIN_PORT, DRAIN_SECONDS};
 use frontend::ports::Ports;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use state::State;
-use state::reload::{Changes, Loader};
+use state::reload::{Changes, Loader, Table};
 use std::{
     io,
     net::IpAddr,
@@ -82,13 +82,16 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
     let loader =
         Arc::new(Loader { state: state.clone(), routes, parts, endpoints, changes: Default::default() });
     loader.load_endpoints();
-    while !loader.load().await.map_err(routes_error)? {
+    while loader.load().await.map_err(routes_error)? == Table::Incomplete {
         if stop.run_until_cancelled(changes.next()).await.is_none() {
             return Ok(());
         }
     }
     let mut ports = Ports::new(state.clone(), options.bind_address);
     ports.update().await.map_err(|(port, source)| StartError::Listen { port, source })?;
+    // A table counts as loaded only after its ports were opened.
+    let loads = state.metrics.loads.with_label_values(&["success"]);
+    loads.inc();
     let admin = socket::listen(options.bind_address, ADMIN_PORT);
     let admin = admin.map_err(|source| StartError::Listen { port: ADMIN_PORT, source })?;
     let drain = async {
@@ -98,12 +101,18 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
     let follow = async {
         let mut maintenance = interval(MAINTENANCE);
         loop {
-            tokio::select! {
+            let table = tokio::select! {
                 () = changes.next() => loader.reload().await,
-                _ = maintenance.tick() => state.routing.load().pools.iter().for_each(|pool| pool.load().close_idle()),
-            }
+                _ = maintenance.tick() => {
+                    state.routing.load().pools.iter().for_each(|pool| pool.load().close_idle());
+                    Table::Unchanged
+                }
+            };
             if let Err((port, error)) = ports.update().await {
                 tracing::error!(port, %error, "cannot listen, retrying");
+            }
+            if table == Table::New {
+                loads.inc();
             }
         }
     };

@@ -253,7 +253,7 @@ async fn start_nginx(listen: &str, backends: &[Backend], servers: &[String]) -> 
             .unwrap();
         }
     }
-    Nginx::start(listen, &(text + &servers.concat()), &[]).await
+    Nginx::start(&(text + &servers.concat()), &[]).await
 }
 
 #[tokio::test]

@@ -121,14 +121,14 @@ impl Pair {
         }
         assert_eq!(objects.warnings(), [""; 0]);
         let nginx = own_address();
-        let address = format!("{nginx}:{}", 80 + PORT_OFFSET);
-        let listen = format!("listen {address}; listen {nginx}:{} ssl http2;", 443 + PORT_OFFSET);
+        let listen =
+            format!("listen {nginx}:{}; listen {nginx}:{} ssl http2;", 80 + PORT_OFFSET, 443 + PORT_OFFSET);
         let mut http =
             format!("{HTTP} upstream plain {{ server {plain}; }} upstream secure {{ server {secure}; }}");
         writeln!(http, "server {{ {listen} return 404; }}").unwrap();
         http.extend(sites.iter().map(|site| server(&listen, site)));
         let pem = format!("{}{}", certificate.chain, certificate.key);
-        let _nginx = Nginx::start(&address, &http, &[("tls.pem", &pem)]).await;
+        let _nginx = Nginx::start(&http, &[("tls.pem", &pem)]).await;
         Self { proxy: Proxy::start(&objects).await, nginx, script, _nginx }
     }
 
@@ -172,7 +172,8 @@ pub fn shortened(value: &impl std::fmt::Debug) -> String {
 
 async fn connect(address: IpAddr, case: &Case) -> Stream {
     let port = if case.transport == Transport::Plain { 80 } else { 443 };
-    let stream = TcpStream::connect((address, port + PORT_OFFSET)).await.unwrap();
+    let stream = TcpStream::connect((address, port + PORT_OFFSET)).await;
+    let stream = stream.unwrap_or_else(|error| panic!("port {port} of {address}: {error}"));
     stream.set_nodelay(true).unwrap();
     if case.transport == Transport::Plain {
         return Box::new(stream);

@@ -2,7 +2,6 @@
 
 use std::process::{Child, Command};
 use test_support::{debian, wait};
-use tokio::net::TcpStream;
 
 pub struct Nginx {
     process: Child,
@@ -16,8 +15,8 @@ impl Drop for Nginx {
 }
 
 impl Nginx {
-    /// `http` has the directives of that block, and `address` is one on which they listen.
-    pub async fn start(address: &str, http: &str, files: &[(&str, &str)]) -> Self {
+    /// `http` has the directives of that block.
+    pub async fn start(http: &str, files: &[(&str, &str)]) -> Self {
         let module = debian::file(
             "/usr/lib/nginx/modules/ngx_http_headers_more_filter_module.so",
             "libnginx-mod-http-headers-more-filter",
@@ -36,10 +35,12 @@ impl Nginx {
         }
         let mut command = Command::new(debian::program("nginx", "nginx"));
         command.args(["-p", ".", "-e", "stderr", "-c", "nginx.conf"]).current_dir(&directory);
+        // nginx writes this file after it has opened all ports.
+        let pid_file = directory.path().join("pid");
         let mut nginx = Self { process: command.spawn().unwrap(), _directory: directory };
         wait::until_async("nginx", async || {
             assert!(nginx.process.try_wait().unwrap().is_none(), "nginx has refused its configuration");
-            TcpStream::connect(address).await.is_ok()
+            pid_file.exists()
         })
         .await;
         nginx

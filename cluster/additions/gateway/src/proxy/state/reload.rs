@@ -59,33 +59,41 @@ pub struct AppliedChanges {
     in_use: BTreeMap<String, Vec<Address>>,
 }
 
+#[derive(PartialEq)]
+pub enum Table {
+    /// A part has not arrived.
+    Incomplete,
+    Unchanged,
+    New,
+}
+
 impl Loader {
-    /// Returns false while a part of the table has not arrived.
-    pub async fn load(self: &Arc<Self>) -> io::Result<bool> {
+    pub async fn load(self: &Arc<Self>) -> io::Result<Table> {
         let loader = self.clone();
         tokio::task::spawn_blocking(move || loader.load_table()).await?
     }
 
-    pub async fn reload(self: &Arc<Self>) {
-        if let Err(error) = self.load().await {
+    pub async fn reload(self: &Arc<Self>) -> Table {
+        self.load().await.unwrap_or_else(|error| {
             self.state.metrics.loads.with_label_values(&["failure"]).inc();
             tracing::error!(%error, "cannot load the routing table, the previous one stays in use");
-        }
+            Table::Unchanged
+        })
     }
 
-    fn load_table(&self) -> io::Result<bool> {
+    fn load_table(&self) -> io::Result<Table> {
         let file = read(&self.routes)?;
         self.load_host_ports();
         let previous = self.state.routing.load_full();
         let digest = files::digest(&file);
         if digest == previous.digest {
-            return Ok(true);
+            return Ok(Table::Unchanged);
         }
         let read_part = |name: &str| read(&self.parts.as_ref().ok_or(io::ErrorKind::NotFound)?.join(name));
         let config = match files::load(&file, read_part) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 tracing::info!("waiting for parts of the routing table");
-                return Ok(false);
+                return Ok(Table::Incomplete);
             }
             loaded => loaded?,
         };
@@ -97,10 +105,9 @@ impl Loader {
         drop(changes);
         self.state.routing_changed.notify_waiters();
         previous.routes_without(&routing).for_each(|route| self.state.metrics.forget(route));
-        self.state.metrics.loads.with_label_values(&["success"]).inc();
         let endpoints: usize = routing.config.upstreams.iter().map(|upstream| upstream.endpoints.len()).sum();
         tracing::info!(rules = routing.config.rules.len(), endpoints, "routing table loaded");
-        Ok(true)
+        Ok(Table::New)
     }
 
     fn load_host_ports(&self) {

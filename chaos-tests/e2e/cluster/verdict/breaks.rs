@@ -117,6 +117,10 @@ fn delete(
     Ok(Break::new(format!("delete {}", title(object)), names(object)))
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the API has refused all changes")]
+pub struct AllRefused;
+
 /// Draws objects until the API accepts the deletion of one.
 pub fn delete_one<'o>(
     api: &Api,
@@ -130,7 +134,7 @@ pub fn delete_one<'o>(
             return Ok(object);
         }
     }
-    bail!("the API has refused all deletions")
+    bail!(AllRefused)
 }
 
 /// Returns the fields that a user can write, if `is_wanted` accepts their pointers.
@@ -184,7 +188,7 @@ pub fn change_one<'o>(
             return Ok((object, change));
         }
     }
-    bail!("the API has refused all changes")
+    bail!(AllRefused)
 }
 
 /// Changes the stored object. Returns whether the field differs afterwards: a default may have replaced it.

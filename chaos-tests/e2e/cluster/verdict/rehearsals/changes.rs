@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::super::api::{argument, text, title};
 use super::super::applications::{Application, fill_in};
-use super::super::breaks::{change_one, delete_one, fields_of, is_free_of_images};
+use super::super::breaks::{AllRefused, change_one, delete_one, fields_of, is_free_of_images};
 use super::super::fields;
 use super::super::lab::Lab;
 use super::schemas;
@@ -55,16 +55,17 @@ pub fn draw(lab: &Lab, application: &Application, random: &mut StdRng) -> Result
         0..17 => draw.deletion(written, random),
         17..20 => draw.deletion(&derived, random),
         20..47 => draw.spoiled_field(written, |_| true, random),
-        // An application may have no such object that can be changed.
-        47..50 => draw
-            .spoiled_field(&derived, is_free_of_images, random)
-            .or_else(|_| draw.spoiled_field(written, |_| true, random)),
+        47..50 => draw.spoiled_field(&derived, is_free_of_images, random),
         50..62 => draw.further_field(written, random),
         62..75 => draw.further_objects(random),
         75..82 => draw.label_or_annotation(written, random),
         82..96 => draw.routine(written, random),
         _ => draw.unchanged_manifests(written),
-    }?;
+    }
+    // The chosen objects may allow no change of the chosen sort.
+    .or_else(|error| {
+        if error.is::<AllRefused>() { draw.spoiled_field(written, |_| true, random) } else { Err(error) }
+    })?;
     change.description = format!("{:?}: {}", application.profile, change.description);
     Ok(change)
 }

@@ -129,7 +129,9 @@ fn lost_node(bounds: &Bounds<'_>, node: &str, late: &Times) -> Times {
         | lost.touching(&bounds.tunneled(node)).starts().until_quiet(&unsure, GRACE + 2.0 * PROPAGATION);
     let undetected = undetected & (lost.clone() | back.clone());
     let deleted = bounds.during(node, &[NodeDeleted]);
-    undetected | back | (deleted.starts() | deleted.ends()).until_quiet(late, PROPAGATION)
+    // A deleted Node comes back only after its agent has started again.
+    let registered = deleted.ends().until_quiet(&(bounds.node_disturbed(node) | late.clone()), PROPAGATION);
+    undetected | back | deleted.starts().until_quiet(late, PROPAGATION) | registered
 }
 
 /// Returns the times in which no container of `web` runs on a node that is surely Ready and reachable.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use crate::cluster::images::{self, BUSYBOX};
 use crate::cluster::support::local::{Cluster, program, text};
@@ -51,6 +51,21 @@ pub fn nodes_and_their_files() {
     assert_eq!(run(&cluster, "c", Some("kind-worker"), append), "a,c,");
     local("reset");
     assert_eq!(run(&cluster, "d", Some("kind-worker"), append), "a,d,");
+
+    // A start of release 0.5 makes the cluster use the paths of the host, unless only the nodes have data there.
+    let after_earlier_release = |pod: &str| {
+        local("down");
+        let record = cluster.host_dir("cluster.json");
+        let mut fields: Map<String, Value> = serde_json::from_slice(&fs::read(&record).unwrap()).unwrap();
+        fields.remove("has_node_files").expect("a field that release 0.5 drops");
+        fs::write(record, json!(fields).to_string()).unwrap();
+        local("up");
+        run(&cluster, pod, Some("kind-worker"), "echo -n $HOSTNAME, >> /private/file; cat /private/file")
+    };
+    fs::remove_file(cluster.scratch("private/file")).expect("a file");
+    assert_eq!(after_earlier_release("e"), "a,d,e,");
+    fs::write(cluster.scratch("private/file"), "host,").expect("a file");
+    assert_eq!(after_earlier_release("f"), "host,f,");
     cluster.down_leaves_no_trace();
 }
 

@@ -42,7 +42,7 @@ pub fn keep(files: &Files, cluster: &Cluster) -> Result<Cluster> {
     let mut kept_mounts = cluster.kept_mounts.clone();
     let mut lines = String::new();
     for (path, is_written) in used.context("find the paths of the host that pods use")? {
-        if !would_change(files, cluster, &path, is_written)? {
+        if !would_change(files, cluster, &path, is_written)? || is_only_on_nodes(files, cluster, &path) {
             continue;
         }
         let host = path.canonicalize().map_err(anyhow::Error::from);
@@ -84,6 +84,15 @@ async fn used_paths(files: &Files, cluster: &Cluster) -> Result<BTreeMap<PathBuf
         }
     }
     Ok(paths)
+}
+
+/// Returns whether a mount would hide the files of a node behind an empty directory. The agent of an earlier release creates
+/// that directory even if its servers refuse to start.
+fn is_only_on_nodes(files: &Files, cluster: &Cluster, path: &Path) -> bool {
+    let is_empty = |dir: &Path| std::fs::read_dir(dir).map(|mut entries| entries.next().is_none()).ok();
+    let relative = path.strip_prefix("/").unwrap_or(path);
+    let mut own = cluster.node_hosts().map(|node| files.host(&node.name).join(data_dir::NODE_FILES));
+    is_empty(path) == Some(true) && own.any(|root| is_empty(&root.join(relative)) == Some(false))
 }
 
 /// Returns whether pods would lose their access to a path of the host on some node.

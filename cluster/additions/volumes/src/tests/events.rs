@@ -73,6 +73,7 @@ impl User {
             is_mounted: true,
             has_doubts: false,
             is_copy_of_directory: false,
+            has_returned: false,
             were_servers_restored: false,
             failing: Default::default(),
         };

@@ -32,6 +32,8 @@ pub struct User {
     pub were_servers_restored: bool,
     /// The claim was created from the directory of a deleted one, whose backups it gets only by their IDs.
     pub is_copy_of_directory: bool,
+    /// The claim has returned to a kept directory, and has had no backup since. It may get earlier ones only by their IDs.
+    pub has_returned: bool,
     /// The servers whose last backup has failed.
     pub failing: BTreeSet<String>,
 }
@@ -160,6 +162,7 @@ impl User {
         let (id, write) = (record.backups[0].id.clone(), self.visible(DATA).unwrap());
         println!("backup {id:.8} on {server} has write {write}");
         self.failing.remove(&server);
+        self.has_returned = false;
         let is_hidden = !self.is_mounted;
         self.judge.backups.push(Backup { id, write, volume: name, server, has_rotted: false, is_hidden });
         Ok(true)
@@ -180,6 +183,7 @@ impl User {
     async fn restore(&mut self, options: &str, claims: &[(&'static str, Expected)]) -> Result<bool, Breach> {
         let before = BTreeMap::from_iter(claims.iter().map(|(claim, _)| (*claim, self.directory(claim))));
         let present = self.directory(DATA).and_then(|directory| judge::read(&directory));
+        let copies = self.judge.copies(DATA, &self.everything());
         let has_data = self.judge.newest(DATA, &self.targets()).is_some();
         let has_succeeded = self.command(&format!("restore {options} --yes")).await;
         check(!has_data || !*self.world.denies_backups.lock(), || {
@@ -193,6 +197,8 @@ impl User {
             }
             if has_switched && *claim == DATA {
                 self.replaced = present;
+                let is_taken = |path: &PathBuf| Some(path) != before[DATA].as_ref() && !path.exists();
+                self.has_returned = copies.iter().any(|(_, path)| is_taken(path));
                 // Without the target, only the new directory records the restore.
                 self.saved.take_if(|_| !self.is_mounted);
             }
@@ -211,7 +217,7 @@ impl User {
         let do_others_answer =
             self.world.machines.lock().silent.iter().all(|other| Some(other) == node.as_ref());
         let mut has_succeeded = self.restore("--all", &expected).await?;
-        if let Some(backup) = self.needed_backup_of_earlier_claim() {
+        if let Some(backup) = self.backup_to_select() {
             has_succeeded = self.restore(&format!("--all --backup {}", backup.id), &expected).await?;
         }
         for (claim, newest) in claims.iter().zip(newest) {
@@ -223,9 +229,10 @@ impl User {
         Ok(has_succeeded)
     }
 
-    /// Returns the backup with the newest data of a lost claim, if that is never the default.
-    fn needed_backup_of_earlier_claim(&self) -> Option<Backup> {
-        if !self.is_copy_of_directory || self.is_in_order(DATA) || !self.backups().is_empty() {
+    /// Returns the backup with the newest data of a lost claim, if that need not be the default.
+    fn backup_to_select(&self) -> Option<Backup> {
+        let is_of_earlier_claim = self.is_copy_of_directory && self.backups().is_empty();
+        if self.is_in_order(DATA) || !(is_of_earlier_claim || self.has_returned) {
             return None;
         }
         let newest = self.judge.newest(DATA, &self.everything())?;

@@ -2,6 +2,7 @@
 
 use crate::plan::{Burst, DigestKey, Digests, Followed, Plan, Roll, Snapshot, convert, plan};
 use crate::progress::{Progress, State};
+use crate::seeds::Seeds;
 use crate::settings::Rules;
 use crate::sources::{KINDS, Source, Sources, revision_of};
 use crate::workload::Workload;
@@ -45,18 +46,19 @@ const WAITING_INTERVAL: Duration = Duration::from_secs(2);
 /// Name of the controller in `--controllers`.
 pub const NAME: &str = "roll-on-change";
 
-/// Returns the controller.
+/// Returns the controller. Call it at the start of the server, in a runtime.
 pub fn controller(pki: Pki) -> controllers::ExternalController {
-    controllers::ExternalController::new(NAME, move |context| Box::pin(run(context, pki.clone())))
+    let seeds = Seeds::follow(pki);
+    controllers::ExternalController::new(NAME, move |context| Box::pin(run(context, seeds.clone())))
 }
 
-async fn run(context: ControllerContext, pki: Pki) {
+async fn run(context: ControllerContext, seeds: Seeds) {
     let caches = &context.caches;
     let sources = Sources::new(&context.client);
     tokio::join!(
-        run_for(&context, &caches.deployments, &sources, &pki),
-        run_for(&context, &caches.stateful_sets, &sources, &pki),
-        run_for(&context, &caches.daemon_sets, &sources, &pki),
+        run_for(&context, &caches.deployments, &sources, &seeds),
+        run_for(&context, &caches.stateful_sets, &sources, &seeds),
+        run_for(&context, &caches.daemon_sets, &sources, &seeds),
     );
 }
 
@@ -64,13 +66,13 @@ async fn run_for<K: Workload>(
     context: &ControllerContext,
     workloads: &Cache<K>,
     sources: &Sources,
-    pki: &Pki,
+    seeds: &Seeds,
 ) {
     let controller = RollController {
         context: context.clone(),
         workloads: workloads.clone(),
         sources: sources.clone(),
-        pki: pki.clone(),
+        seeds: seeds.clone(),
         recorder: context.recorder(MANAGER),
         tracked: Arc::default(),
     };
@@ -85,15 +87,13 @@ struct Tracked {
     template_revision: u64,
     burst: Option<Burst>,
     progress: Option<Progress>,
-    /// Seed of the key of its recorded digests.
-    seed: Option<[u8; 32]>,
 }
 
 struct RollController<K> {
     context: ControllerContext,
     workloads: Cache<K>,
     sources: Sources,
-    pki: Pki,
+    seeds: Seeds,
     recorder: Recorder,
     /// Has an entry for each workload with one of the annotations.
     tracked: Arc<Mutex<BTreeMap<ObjectKey, Tracked>>>,
@@ -130,7 +130,7 @@ impl<K: Workload> Controller for RollController<K> {
         }
         let recorded: Digests = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
         let followed = self.followed(&workload, &rules);
-        let seed = self.pki.encryption_seed();
+        let seed = self.seeds.current();
         let state = self.observe(key, &workload);
         let mut plan = self.plan(&workload, &rules, seed, &recorded, &followed);
         if plan.digests != recorded {
@@ -144,9 +144,6 @@ impl<K: Workload> Controller for RollController<K> {
         if plan.digests != recorded {
             self.write(&workload, Some(&plan.digests), plan.roll.as_ref()).await?;
             self.report(&workload, &plan, state);
-        }
-        if let Some(tracked) = self.tracked.lock().get_mut(key) {
-            tracked.seed = Some(seed);
         }
         if plan.roll.is_some() {
             self.set_burst(key, None);
@@ -168,7 +165,7 @@ impl<K: Workload> RollController<K> {
                 let has_changed = old.unwrap_or_default() != new.unwrap_or_default();
                 if has_changed { for_reloaders.lock().keys().cloned().collect() } else { Vec::new() }
             }),
-            on_key_change(&self.pki, move || for_keys.lock().keys().cloned().collect()),
+            on_key_change(&self.seeds.pki, move || for_keys.lock().keys().cloned().collect()),
         ];
         for kind in KINDS {
             let tracked = self.tracked.clone();
@@ -246,8 +243,8 @@ impl<K: Workload> RollController<K> {
     ) -> Plan {
         let tracked = self.tracked.lock().get(&ObjectKey::from_object(workload)).cloned().unwrap_or_default();
         let key_of = |seed: [u8; 32]| DigestKey::new(&seed, uid(workload.meta()));
-        let old_seed = tracked.seed.filter(|old| *old != seed);
-        let converted = old_seed.map(|old| convert(recorded, followed, &key_of(old), &key_of(seed)));
+        let mut earlier = self.seeds.other_than(seed).into_iter();
+        let converted = earlier.find_map(|old| convert(recorded, followed, &key_of(old), &key_of(seed)));
         let snapshot = Snapshot {
             key: &key_of(seed),
             recorded: converted.as_ref().unwrap_or(recorded),

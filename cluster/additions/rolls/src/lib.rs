@@ -8,13 +8,15 @@
 //! - The last change is never lost: its source differs from the annotation until the pod template has changed.
 //!
 //! Map: `workload` has the three kinds, `settings` reads the annotations of a workload, `sources` caches the sources, `progress` follows
-//! the last roll, `plan` decides, and `controller` acts. `reloader` detects Stakater's Reloader. `annotations` is the part in the API server.
+//! the last roll, `plan` decides, and `controller` acts. `seeds` has the secrets behind the digests. `reloader` detects Stakater's Reloader.
+//! `annotations` is the part in the API server.
 
 mod annotations;
 pub mod controller;
 mod plan;
 mod progress;
 mod reloader;
+mod seeds;
 mod settings;
 mod sources;
 #[cfg(test)]

@@ -91,15 +91,15 @@ pub(super) struct Roll {
     pub sources: Vec<String>,
 }
 
-/// Converts digests from the key `old` to `new`. Those of changed sources stay as they are, so that they still differ.
+/// Converts digests to the key `new`, if theirs is `old`. Changed sources are marked as waiting, which needs no key.
 pub(super) fn convert(
     recorded: &Digests,
     followed: &[Followed],
     old: &DigestKey,
     new: &DigestKey,
-) -> Digests {
+) -> Option<Digests> {
     if recorded.get(KEY) != Some(&old.digest(KEY, "")) {
-        return recorded.clone();
+        return None;
     }
     let mut converted = Digests::from([(KEY.to_owned(), new.digest(KEY, ""))]);
     for one in followed.iter().filter(|one| one.source.is_some() || one.interest.is_optional) {
@@ -107,11 +107,12 @@ pub(super) fn convert(
         let hash = one.source.as_ref().map_or("", |source| &source.hash);
         if let Some(digest) = recorded.get(&name) {
             let is_unchanged = *digest == old.digest(&name, hash);
-            let digest = if is_unchanged { new.digest(&name, hash) } else { digest.clone() };
+            let waiting = format!("{WAITING}{}", digest.trim_start_matches(WAITING));
+            let digest = if is_unchanged { new.digest(&name, hash) } else { waiting };
             converted.insert(name, digest);
         }
     }
-    converted
+    Some(converted)
 }
 
 pub(super) fn plan(snapshot: &Snapshot, now: Instant) -> Plan {
@@ -287,8 +288,11 @@ mod tests {
         let [old, new] = [b"old", b"new"].map(|seed| DigestKey::new(seed, "uid"));
         let recorded = decide(&old, &Digests::new(), &followed("a")).digests;
         for (hash, is_change) in [("a", false), ("b", true)] {
-            let converted = convert(&recorded, &followed(hash), &old, &new);
-            assert_eq!(decide(&new, &converted, &followed(hash)).burst.is_some(), is_change);
+            let converted = convert(&recorded, &followed(hash), &old, &new).unwrap();
+            // The next leader may not have the new key yet.
+            for key in [&new, &old] {
+                assert_eq!(decide(key, &converted, &followed(hash)).burst.is_some(), is_change);
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! Evictions that wait for a replacement, and rolls for changes of configuration, with the real controllers and without nodes.
 
-use crate::support::{ApiResponse, Client, Cluster, until};
+use crate::support::{ApiResponse, Client, Cluster, controllers, until};
 use api::annotations::{REPLACE_BEFORE_EVICTION, REPLACEMENT_REQUESTED};
 use serde_json::{Value, json};
 use test_support::wait;
@@ -173,6 +173,29 @@ async fn a_roll_waits_for_the_one_in_progress() {
     let reverted = change_secret(&admin, "1").await;
     set_ready(&admin, &starting, 0).await;
     pod_of_roll(&admin, &reverted).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_survives_a_failover_during_a_rotation_of_the_servers_ca() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let leader = cluster.start_controllers();
+    let take_over = controllers::prepare(&cluster.api, &cluster.pki, Default::default(), None);
+    let first = start_roll(&admin, "Deployment").await;
+    drop(leader);
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
+    until(
+        || admin.get(lease),
+        |lease| lease.body["spec"]["holderIdentity"].as_str().is_none_or(str::is_empty),
+    )
+    .await;
+    set_ready(&admin, &first, 0).await;
+    let stamp = change_secret(&admin, "2").await;
+    let rotation = cluster.pki.add_for_rotation(&[pki::rotation::Kind::PeerCa]).unwrap();
+    let _next = take_over();
+    pod_of_roll(&admin, &stamp).await;
+    drop(rotation);
     cluster.stop().await;
 }
 

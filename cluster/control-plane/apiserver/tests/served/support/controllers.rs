@@ -11,20 +11,21 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
 }
 
 pub fn start_with(api: &Apiserver, pki: &Pki, node_monitoring: NodeMonitoring) -> DropGuard {
-    run(api, pki, node_monitoring, None)
+    prepare(api, pki, node_monitoring, None)()
 }
 
 /// Starts controllers that renew their Lease by heartbeats, as those of the program do.
 pub fn start_on_member(api: &Apiserver, pki: &Pki, store: &store::Store) -> DropGuard {
-    run(api, pki, NodeMonitoring::default(), Some(store))
+    prepare(api, pki, NodeMonitoring::default(), Some(store))()
 }
 
-fn run(
+/// Returns the function that starts the controllers. Until then, they are like those of a server that is not the leader.
+pub fn prepare(
     api: &Apiserver,
     pki: &Pki,
     node_monitoring: NodeMonitoring,
     store: Option<&store::Store>,
-) -> DropGuard {
+) -> impl FnOnce() -> DropGuard + use<> {
     let groups = ["system:authenticated"];
     let client = client::in_process(api.in_process("system:kube-controller-manager", &groups));
     let options = Options {
@@ -49,9 +50,11 @@ fn run(
         terminated_pod_gc_threshold: 0,
         cron_time_zone: "UTC",
     };
-    let stop = CancellationToken::new();
-    tokio::spawn(controllers::run(client, options, stop.clone()));
-    stop.drop_guard()
+    move || {
+        let stop = CancellationToken::new();
+        tokio::spawn(controllers::run(client, options, stop.clone()));
+        stop.drop_guard()
+    }
 }
 
 /// Starts the scheduler beside a server. It stops when the result is dropped.

@@ -75,6 +75,8 @@ impl User {
             is_copy_of_directory: false,
             has_returned: false,
             were_servers_restored: false,
+            owns_target: true,
+            replaced_directories: Vec::new(),
             failing: Default::default(),
         };
         user.create_namespace();
@@ -296,7 +298,7 @@ impl User {
                 // Restored servers cannot know the pods of a silent node.
                 self.world.machines.lock().turn_off_silent();
                 self.world.restore_servers(&saved).await;
-                self.were_servers_restored = true;
+                (self.were_servers_restored, self.owns_target) = (true, false);
             }
             (Unmount | Mount, ..) if self.is_mounted == (event == Unmount) => {
                 self.is_mounted = !self.is_mounted;

@@ -1,6 +1,7 @@
 //! A user with one pod and its claims, who runs commands and has the judge check their results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use rand::rngs::StdRng;
@@ -24,12 +25,16 @@ pub struct User {
     pub namespace: String,
     /// The write that the last restore has replaced.
     pub replaced: Option<u64>,
+    /// The names of all directories that restores have replaced.
+    pub replaced_directories: Vec<OsString>,
     /// The last backup of the servers, and the node of the data at that time.
     pub saved: Option<(Saved, String)>,
     pub is_mounted: bool,
     /// Something has happened after which the servers may be in doubt, and refuse.
     pub has_doubts: bool,
     pub were_servers_restored: bool,
+    /// Restored servers write to the target only from their first backup on.
+    pub owns_target: bool,
     /// The claim was created from the directory of a deleted one, whose backups it gets only by their IDs.
     pub is_copy_of_directory: bool,
     /// The claim has returned to a kept directory, and has had no backup since. It may get earlier ones only by their IDs.
@@ -79,6 +84,19 @@ impl User {
         let nodes = self.world.machines.lock().reachable();
         let files = nodes.iter().flat_map(|node| files_below(&self.world.root.path().join(node)));
         files.chain(self.targets()).collect()
+    }
+
+    /// Returns those without the data that a restore has replaced, which is never the default.
+    fn defaults(&self) -> Vec<PathBuf> {
+        // The name of a kept directory ends with the one that it had.
+        let is_in = |file: &PathBuf, name: &OsString| {
+            file.iter().any(|part| part.as_encoded_bytes().ends_with(name.as_encoded_bytes()))
+        };
+        let mut files = self.everything();
+        files.retain(|file| {
+            !file.ends_with(judge::ROWS) || !self.replaced_directories.iter().any(|name| is_in(file, name))
+        });
+        files
     }
 
     pub fn write(&mut self, claim: &'static str) {
@@ -162,7 +180,7 @@ impl User {
         let (id, write) = (record.backups[0].id.clone(), self.visible(DATA).unwrap());
         println!("backup {id:.8} on {server} has write {write}");
         self.failing.remove(&server);
-        self.has_returned = false;
+        (self.has_returned, self.owns_target) = (false, true);
         let is_hidden = !self.is_mounted;
         self.judge.backups.push(Backup { id, write, volume: name, server, has_rotted: false, is_hidden });
         Ok(true)
@@ -197,10 +215,12 @@ impl User {
             }
             if has_switched && *claim == DATA {
                 self.replaced = present;
+                self.replaced_directories
+                    .extend(before[DATA].iter().filter_map(|path| Some(path.file_name()?.into())));
                 let is_taken = |path: &PathBuf| Some(path) != before[DATA].as_ref() && !path.exists();
                 self.has_returned = copies.iter().any(|(_, path)| is_taken(path));
                 // Without the target, only the new directory records the restore.
-                self.saved.take_if(|_| !self.is_mounted);
+                self.saved.take_if(|_| !self.is_mounted || !self.owns_target);
             }
         }
         Ok(has_succeeded)
@@ -209,7 +229,7 @@ impl User {
     /// Turns the silent machines off, and runs `restore --all`.
     pub async fn recover(&mut self) -> Result<bool, Breach> {
         self.world.machines.lock().turn_off_silent();
-        let (files, claims) = (self.everything(), self.judge.claims());
+        let (files, claims) = (self.defaults(), self.judge.claims());
         let newest = Vec::from_iter(claims.iter().map(|claim| self.judge.newest(claim, &files)));
         let expected =
             Vec::from_iter(claims.iter().copied().zip(newest.iter().copied().map(Expected::AtLeast)));
@@ -235,13 +255,13 @@ impl User {
         if self.is_in_order(DATA) || !(is_of_earlier_claim || self.has_returned) {
             return None;
         }
-        let newest = self.judge.newest(DATA, &self.everything())?;
+        let newest = self.judge.newest(DATA, &self.defaults())?;
         self.judge.stored(DATA, &self.targets()).into_iter().rfind(|backup| backup.write == newest)
     }
 
     /// Restores in place without naming anything. That gives up the present data, if there is any.
     pub async fn restore_newest(&mut self) -> Result<bool, Breach> {
-        let files = if self.visible(DATA).is_some() { self.targets() } else { self.everything() };
+        let files = if self.visible(DATA).is_some() { self.targets() } else { self.defaults() };
         let expected = Expected::AtLeast(self.judge.newest(DATA, &files));
         self.restore("data --in-place", &[(DATA, expected)]).await
     }

@@ -60,3 +60,16 @@ fn only_steps_that_have_passed_with_the_same_sources_are_skipped() {
         run(&mut shell(dir.path(), "! grep -qx one ../ran || grep -qx output ../trireme-release/one.log"));
     }
 }
+
+#[test]
+fn the_status_of_the_real_script_counts_the_result_of_a_run() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("repository")).unwrap();
+    // Without its controller, the step fails at once.
+    let script = r#"set -e
+cp -r "$0/.ci" "$0/README.md" . && : >.ci/release-results && echo 'require_root() { :; }' >>.ci/steps.sh
+git init -q && git add . && git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false commit -qm test
+SYSTEM_UPGRADE_CONTROLLER= .ci/release upgrade-plan >/dev/null || .ci/release --status"#;
+    let table = run(&mut shell(dir.path(), script));
+    assert!(table.contains("FAILED") && !table.contains("outdated"), "{table}");
+}

@@ -1,8 +1,7 @@
 //! A user with one pod and its claims, who runs commands and has the judge check their results.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -26,7 +25,7 @@ pub struct User {
     /// The write that the last restore has replaced.
     pub replaced: Option<u64>,
     /// The names of all directories that restores have replaced.
-    pub replaced_directories: Vec<OsString>,
+    pub replaced_directories: Vec<String>,
     /// The last backup of the servers, and the node of the data at that time.
     pub saved: Option<(Saved, String)>,
     pub is_mounted: bool,
@@ -41,6 +40,12 @@ pub struct User {
     pub has_returned: bool,
     /// The servers whose last backup has failed.
     pub failing: BTreeSet<String>,
+}
+
+/// Returns the name by which users select a directory. That of a kept one ends with it.
+fn name_of(directory: &Path) -> String {
+    let name = directory.file_name().unwrap().to_str().unwrap();
+    name[name.find("pvc-").or(name.find("copy-")).unwrap_or(0)..].to_owned()
 }
 
 impl User {
@@ -88,14 +93,9 @@ impl User {
 
     /// Returns those without the data that a restore has replaced, which is never the default.
     fn defaults(&self) -> Vec<PathBuf> {
-        // The name of a kept directory ends with the one that it had.
-        let is_in = |file: &PathBuf, name: &OsString| {
-            file.iter().any(|part| part.as_encoded_bytes().ends_with(name.as_encoded_bytes()))
-        };
+        let is_replaced = |file: &Path| self.replaced_directories.contains(&name_of(file.parent().unwrap()));
         let mut files = self.everything();
-        files.retain(|file| {
-            !file.ends_with(judge::ROWS) || !self.replaced_directories.iter().any(|name| is_in(file, name))
-        });
+        files.retain(|file| !file.ends_with(judge::ROWS) || !is_replaced(file));
         files
     }
 
@@ -215,8 +215,7 @@ impl User {
             }
             if has_switched && *claim == DATA {
                 self.replaced = present;
-                self.replaced_directories
-                    .extend(before[DATA].iter().filter_map(|path| Some(path.file_name()?.into())));
+                self.replaced_directories.extend(before[DATA].as_deref().map(name_of));
                 let is_taken = |path: &PathBuf| Some(path) != before[DATA].as_ref() && !path.exists();
                 self.has_returned = copies.iter().any(|(_, path)| is_taken(path));
                 // Without the target, only the new directory records the restore.
@@ -237,8 +236,8 @@ impl User {
         let do_others_answer =
             self.world.machines.lock().silent.iter().all(|other| Some(other) == node.as_ref());
         let mut has_succeeded = self.restore("--all", &expected).await?;
-        if let Some(backup) = self.backup_to_select() {
-            has_succeeded = self.restore(&format!("--all --backup {}", backup.id), &expected).await?;
+        if let Some(entry) = self.entry_to_select() {
+            has_succeeded = self.restore(&format!("--all {entry}"), &expected).await?;
         }
         for (claim, newest) in claims.iter().zip(newest) {
             let is_excused = !self.is_calm() || !do_others_answer || newest.is_none();
@@ -249,14 +248,20 @@ impl User {
         Ok(has_succeeded)
     }
 
-    /// Returns the backup with the newest data of a lost claim, if that need not be the default.
-    fn backup_to_select(&self) -> Option<Backup> {
+    /// Returns the option for the newest data of a lost claim, if that need not be the default.
+    fn entry_to_select(&self) -> Option<String> {
         let is_of_earlier_claim = self.is_copy_of_directory && self.backups().is_empty();
         if self.is_in_order(DATA) || !(is_of_earlier_claim || self.has_returned) {
             return None;
         }
         let newest = self.judge.newest(DATA, &self.defaults())?;
-        self.judge.stored(DATA, &self.targets()).into_iter().rfind(|backup| backup.write == newest)
+        let backup =
+            self.judge.stored(DATA, &self.targets()).into_iter().rfind(|backup| backup.write == newest);
+        backup.map(|backup| format!("--backup {}", backup.id)).or_else(|| {
+            let (_, directory) =
+                self.judge.copies(DATA, &self.defaults()).into_iter().find(|(write, _)| *write == newest)?;
+            Some(format!("--directory {}", name_of(&directory)))
+        })
     }
 
     /// Restores in place without naming anything. That gives up the present data, if there is any.
@@ -298,9 +303,7 @@ impl User {
         let mut copies = self.judge.copies(DATA, &self.everything());
         copies.retain(|(_, directory)| Some(directory) != self.directory(DATA).as_ref());
         let Some((write, directory)) = copies.into_iter().max() else { return Ok(false) };
-        // The name of a kept directory ends with the one that it had.
-        let name = directory.file_name().unwrap().to_str().unwrap();
-        let name = &name[name.find("pvc-").or(name.find("copy-")).unwrap()..];
+        let name = name_of(&directory);
         let is_excused = !self.is_calm() || !self.is_in_order(DATA);
         let options = format!("data --in-place --directory {name}");
         let is_done = self.restore(&options, &[(DATA, Expected::Exactly(Some(write)))]).await?;

@@ -32,7 +32,7 @@ pub async fn plan(state: &ServerState, question: &Question) -> Result<Plan, Volu
     let refreshed = tokio::time::timeout(limit, refresh(state, question)).await;
     let mut facts = gather(&state.client, question).await?;
     match refreshed {
-        Ok(Ok(is_present)) => facts.is_target_unused = !is_present,
+        Ok(Ok(id)) => (facts.is_target_unused, facts.target_id) = (id.is_none(), id.unwrap_or_default()),
         Ok(Err(error)) => facts.target_problem = Some(format!("cannot read the backup target: {error}")),
         Err(_) => facts.target_problem = Some("the backup target does not answer".to_owned()),
     }
@@ -51,8 +51,8 @@ pub async fn plan(state: &ServerState, question: &Question) -> Result<Plan, Volu
     Ok(Plan { now: Timestamp::now(), verdicts })
 }
 
-/// Compares the records of the subjects with the target. Returns whether that exists.
-async fn refresh(state: &ServerState, question: &Question) -> Result<bool, VolumeError> {
+/// Compares the records of the subjects with the target. Returns its ID, if it exists.
+async fn refresh(state: &ServerState, question: &Question) -> Result<Option<String>, VolumeError> {
     backups::discover(state).await?;
     let mut names = Vec::from_iter(volumes(question).map(|volume| volume.name_any()));
     for subject in &question.subjects {

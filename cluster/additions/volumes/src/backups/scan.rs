@@ -105,15 +105,15 @@ pub async fn discover(state: &ServerState) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// Brings the records of some volumes up to date, before a backup is chosen. Returns whether this server's target exists.
-pub async fn refresh(state: &ServerState, volumes: &[String]) -> Result<bool, VolumeError> {
+/// Brings the records of some volumes up to date, before a backup is chosen. Returns the ID of this server's target, if that exists.
+pub async fn refresh(state: &ServerState, volumes: &[String]) -> Result<Option<String>, VolumeError> {
     let running = running_servers(state).await?;
     for volume in volumes.iter().filter(|name| api::formats::names::subdomain(name).is_empty()) {
         if let Some(id) = compare(state, volume, &running).await?.unreadable {
             return Err(VolumeError::Entry { volume: volume.clone(), id });
         }
     }
-    Ok(state.label().await?.is_some())
+    Ok(state.label().await?.map(|label| label.id))
 }
 
 /// Reads the catalog of an attached target into records. Returns the number of its volumes, and the problems of single ones. Fails

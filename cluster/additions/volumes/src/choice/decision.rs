@@ -220,6 +220,9 @@ fn doubt(list: &DataList<'_>, directory: &Directory<'_>) -> Option<Verdict> {
         None if facts.may_be_unmounted() => {
             "the backup target has no volumes of this cluster, and may be unmounted"
         }
+        None if list.may_miss_backup_after(directory) => {
+            "the servers were restored, and this one cannot read the volume's backup target, which may have a newer backup"
+        }
         None => return None,
     };
     Some(Verdict::refuse(format!("{reason}. {SELECT}")))

@@ -244,6 +244,18 @@ impl<'f> DataList<'f> {
         self.facts.was_restored && newest.facts.began_after(transfer) && !newest.facts.follows(transfer)
     }
 
+    /// Returns whether restored servers may not know of a backup that is newer than a directory: the volume has left that
+    /// directory, and has backups in a target that this server has not read.
+    pub(super) fn may_miss_backup_after(&self, directory: &Directory<'_>) -> bool {
+        let is_unread = |entry: &Entry| !["", &self.facts.target_id].contains(&entry.facts.target.as_str());
+        self.facts.was_restored
+            && self
+                .current
+                .as_ref()
+                .is_some_and(|current| directory.generation() < generation(&current.directory))
+            && self.all.iter().any(is_unread)
+    }
+
     fn namespace(&self) -> Option<&'f Namespace> {
         self.facts.claims.get(&Owner::from_volume(self.volume).claim_uid)?.1.as_deref()
     }

@@ -62,6 +62,8 @@ pub struct Facts {
     pub target_problem: Option<String>,
     /// The target has no directory of this cluster.
     pub is_target_unused: bool,
+    /// ID of the target that this server has compared with the records, or empty.
+    pub target_id: String,
     pub was_restored: bool,
 }
 

@@ -243,6 +243,24 @@ fn a_lost_volume_gets_the_newest_of_its_backups_and_earlier_directories() {
 }
 
 #[test]
+fn restored_servers_prefer_an_earlier_directory_only_to_backups_that_they_have_read() {
+    for (was_restored, target_id, named, expected) in [
+        (true, "own", "", "back db--3"),
+        (true, "other", "", "Refuse: the servers were restored"),
+        (true, "", "", "Refuse: the servers were restored"),
+        (true, "", "db--3", "back db--3"),
+        (false, "", "", "back db--3"),
+    ] {
+        let (subject, mut facts) = moved("db", None, &["down", "~db--3", ""]);
+        let backup = &mut Arc::make_mut(&mut facts.records[0]).backups[0];
+        (backup.target, backup.began_at) = ("own".into(), Some(jiff::Timestamp::UNIX_EPOCH));
+        let facts = Facts { was_restored, target_id: target_id.into(), ..facts };
+        let chosen = outcome(&choose(&question(Goal::Recover, named), &subject, &facts));
+        assert!(chosen.starts_with(expected), "{was_restored} {target_id:?} {named:?}: {chosen}");
+    }
+}
+
+#[test]
 fn a_backup_does_not_precede_a_newer_directory_while_the_node_may_be_lost() {
     for (saved, expected) in [("db", "Refuse: the node does not answer"), ("db--5", "b")] {
         let (subject, facts) = moved(saved, None, &["silent", "~db--3", ""]);

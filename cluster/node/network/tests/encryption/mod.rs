@@ -114,6 +114,7 @@ fn encryption_is_enabled_and_disabled_node_by_node() {
 }
 
 /// Puts the second node behind NAT: it publishes a private address, and its packets leave with `source` and another port.
+/// Needs root: new kernels refuse such rules in a user namespace.
 fn hide_second_node(lab: &Lab, source: &str) {
     let namespace = &lab.nodes[1].namespace;
     namespace.sh(&format!("ip address replace {source}/24 dev eth0"));
@@ -125,6 +126,11 @@ fn hide_second_node(lab: &Lab, source: &str) {
          add rule ip router in udp dport 51871 drop; \
          add rule ip router in ip daddr {source} udp dport 40000 udp dport set 51871"
     ));
+    publish_private_address(lab);
+}
+
+/// Gives the second node the Node object of one behind NAT.
+fn publish_private_address(lab: &Lab) {
     let key = lab.nodes[0].caches().nodes.get("", "n2").unwrap().metadata.annotations.clone();
     let metadata = json!({"name": "n2", "labels": {"trireme.io/behind-nat": "true"}, "annotations": key});
     let status = json!({"addresses": [{"type": "InternalIP", "address": "192.168.1.2"}]});
@@ -143,11 +149,11 @@ fn nothing_is_sent_unencrypted_from_behind_nat() {
     let connects =
         || pods[1].namespace.run(|| TcpStream::connect_timeout(&(pods[0].ip, 8080).into(), SILENCE)).is_ok();
     eventually("VXLAN", || connects().then_some(()));
-    hide_second_node(&lab, "192.0.2.2");
+    publish_private_address(&lab);
     let node = &lab.nodes[1].namespace;
     node.sh("ip route replace default via 192.0.2.100");
     node.nft(
-        "add chain ip router leaks { type filter hook postrouting priority 0; }; \
+        "add table ip router; add chain ip router leaks { type filter hook postrouting priority 0; }; \
          add rule ip router leaks oifname eth0 udp dport 8472 counter; \
          add rule ip router leaks oifname eth0 ip daddr 10.244.0.0/16 counter",
     );
